@@ -252,6 +252,51 @@ groups:
           summary: The handler of {{ $labels.method }} {{ $labels.route }} of {{ $labels.service }} runs more than twice for each request.
           description: Run `synod services`, which names the contended keys.
 
+  - name: synod-workers
+    rules:
+      # These findings last for a minute after the last request, so one burst of requests raises no alert.
+      - record: synod:worker_findings
+        expr: >
+          max by (job, cell, id, level, subject) (
+            max_over_time(synod_findings{id=~"service-worker-missing|service-worker-failing"}[1m])
+            and on (job, instance) synod_ready == 1
+          )
+      - alert: SynodNoWorkers
+        expr: max by (job, cell, subject) (synod:worker_findings{id="service-worker-missing"})
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: Callers of {{ $labels.subject }} find no worker, or none with their operation.
+          description: Start the workers. `synod doctor` names the callers and the operations.
+      - alert: SynodWorkerFailing
+        expr: max by (job, cell, subject) (synod:worker_findings{id="service-worker-failing"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A worker of {{ $labels.subject }} fails every request for an operation.
+          description: Run `synod doctor`, which names the worker and its exceptions. Repair or stop that worker.
+      - alert: SynodAllWorkersFailing
+        expr: max by (job, cell, subject) (synod:worker_findings{id="service-worker-failing", level="critical"})
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: All workers of {{ $labels.subject }} fail every request for an operation.
+          description: Run `synod doctor`, which names the exceptions. If a release has caused this, roll it back.
+      - record: synod:operation_requests:rate5m
+        expr: >
+          sum by (job, cell, chroot, service, operation, outcome) (
+            max by (job, cell, chroot, service, process, operation, outcome) (rate(synod_operation_requests_total[5m]))
+          )
+      - alert: SynodOperationErrors
+        expr: >
+          (sum by (job, cell, chroot, service, operation) (synod:operation_requests:rate5m{outcome="error"}) > 3 / 300)
+          / sum by (job, cell, chroot, service, operation) (synod:operation_requests:rate5m) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Over 5% of the requests for the operation {{ $labels.operation }} of {{ $labels.service }} fail.
+          description: Run `synod services`, and read the callers' `HandlerFailed`, which has the traceback.
+
   - name: synod-findings
     rules:
       # The findings of `synod doctor`, except for those that have their own alert. A replica that is not ready has old
@@ -259,7 +304,7 @@ groups:
       - record: synod:findings
         expr: >
           max by (job, cell, id, level, subject) (
-            max_over_time(synod_findings{id!~"majority-lost|no-leader|read-only|replica-down|disk-low|disk-hanging|memory-low|backup-old|state-calls-failing|state-calls-overdue"}[1m])
+            max_over_time(synod_findings{id!~"majority-lost|no-leader|read-only|replica-down|disk-low|disk-hanging|memory-low|backup-old|state-calls-failing|state-calls-overdue|service-worker-missing|service-worker-failing"}[1m])
             and on (job, instance) synod_ready == 1
           )
       - alert: SynodCriticalFinding

@@ -4,7 +4,7 @@
 
 rule_files: [../../deploy/monitoring/prometheus-rules.yaml]
 evaluation_interval: 1m
-group_eval_order: [synod-cell, synod-replicas, synod-performance, synod-requests, synod-findings, synod-security]
+group_eval_order: [synod-cell, synod-replicas, synod-performance, synod-requests, synod-workers, synod-findings, synod-security]
 
 tests:
   - name: a healthy cell is silent, also during a rolling restart
@@ -447,6 +447,76 @@ tests:
           - {labels: '{alertname="SynodRouteErrors", cell="prod"}', value: 1}
           - {labels: '{alertname="SynodRouteSlow", cell="prod"}', value: 1}
           - {labels: '{alertname="SynodRouteRestarts", cell="prod"}', value: 1}
+
+  - name: workers are missing while a caller sends a request now and then, and they return
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-worker-missing", level="critical", subject="system:docs"}', values: 1 stale _ 1 stale _ 1 stale _ 1 stale}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-worker-missing", level="warning", subject="system:docs"}', values: _ 1 1 stale 1 1 stale 1 1 stale}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="SynodNoWorkers", cell="prod"}', value: 1}
+      - expr: *firing
+        eval_time: 13m
+        exp_samples: []
+
+  - name: one worker fails everything, then all do, and then they are repaired
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-worker-failing", level="warning", subject="system:docs"}', values: 1x9 stale}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-worker-failing", level="critical", subject="system:docs"}', values: _x10 1x9 stale}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="SynodWorkerFailing", cell="prod"}', value: 1}
+      - expr: *firing
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="SynodWorkerFailing", cell="prod"}', value: 1}
+          - {labels: '{alertname="SynodAllWorkersFailing", cell="prod"}', value: 1}
+      - expr: *firing
+        eval_time: 23m
+        exp_samples: []
+
+  - name: a burst of failures, and the old findings of a replica that is cut off, are silent
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-worker-failing", level="critical", subject="system:docs"}', values: 1 1 stale}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="b", id="service-worker-missing", level="critical", subject="system:docs"}', values: 1x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: []
+
+  - name: an operation fails, but bad input and locked keys are no failures
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_operation_requests_total{job="synod", cell="prod", instance="a", service="system:docs", process="p", operation="ingest", outcome="ok"}', values: 0+60x40}
+      - {series: 'synod_operation_requests_total{job="synod", cell="prod", instance="a", service="system:docs", process="p", operation="ingest", outcome="error"}', values: 0+10x15 150x25}
+      - {series: 'synod_operation_requests_total{job="synod", cell="prod", instance="a", service="system:docs", process="p", operation="ingest", outcome="client_error"}', values: 0+60x40}
+      - {series: 'synod_operation_requests_total{job="synod", cell="prod", instance="a", service="system:docs", process="p", operation="ingest", outcome="busy"}', values: 0+20x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+        exp_samples:
+          - {labels: '{alertname="SynodOperationErrors", cell="prod"}', value: 1}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: []
 
   - name: an edge site that is cut off
     interval: 1m

@@ -74,6 +74,9 @@ def test_the_dashboard_counts_once_what_every_replica_exports(tmp_path):
         ("synod_route_requests_total", 'process="p", outcome="error"'): "0+60x10",
         ("synod_route_requests_total", 'process="q", outcome="ok"'): "0+60x10",
         ("synod_route_restarts_total", 'process="p"'): "0+60x10",
+        ("synod_workers", 'service="system:docs", health="serving"'): "4x10",
+        ("synod_operation_requests_total", 'process="p", outcome="error"'): "0+60x10",
+        ("synod_operation_requests_total", 'process="q", outcome="client_error"'): "0+60x10",
     }
     cut_off = dict.fromkeys(gauges, "99x10") | {("synod_ready", ""): "0x10"}
     totals = {
@@ -83,6 +86,9 @@ def test_the_dashboard_counts_once_what_every_replica_exports(tmp_path):
         "Restarts by route": [1],
         "Instances": [2],
         "Requests by instance": [3],
+        "Requests by operation": [2],
+        "Errors by operation": [1],
+        "Workers by health": [4],
         "Findings": [1],
         "Pending tasks": [7],
         "Overdue and failing tasks": [3, 2],
@@ -136,9 +142,15 @@ def test_a_replica_exports_every_metric_that_is_used(tmp_path):
         *(f"synod_route_{name}_total" for name in ("requests", "restarts")),
         *(f"synod_route_seconds_{part}" for part in ("bucket", "count")),
     }
-    assert {"synod_service_instances", "synod_route_requests", "synod_route_restarts", "synod_route_seconds"} <= {
-        one.name for one in families
-    }
+    without_samples |= {"synod_operation_requests_total", "synod_operation_seconds_bucket"}  # they need a worker
+    declared = {one.name for one in families}
+    assert {
+        "synod_service_instances",
+        "synod_route_requests",
+        "synod_route_restarts",
+        "synod_route_seconds",
+    } <= declared
+    assert {"synod_operation_requests", "synod_operation_seconds"} <= declared
     used = set(re.findall(r"\b(?:synod|process)_\w+", " ".join([*QUERIES, *(rule["expr"] for rule in RULES)])))
     assert "synod_backup_last_timestamp_seconds" in used
     assert used <= {*samples, *without_samples}

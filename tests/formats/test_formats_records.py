@@ -31,8 +31,11 @@ from synod.formats.state import (
     KeyTypes,
     ListedCall,
     Location,
+    OperationCounts,
     StoredCall,
+    UnreachableWorkers,
     Usage,
+    WorkerLoad,
     decode_shapes,
     encode_limits,
 )
@@ -69,6 +72,17 @@ RECORDS = [
             '{"name": "h:1", "fields": ["a", "b"], "shape": [], "version": 2, "refused": "no", "environment": "test", '
             '"variables": ["a"]}'
         ),
+    ),
+    (
+        WorkerLoad(1, 2, 3, (OperationCounts("é", (1,) * 25, (), 5, ("OSError",)),)),
+        (
+            f'{{"running":1,"handled":2,"failed":3,"operations":[{{"name":"\\u00e9","total":[{"1," * 24}1],"recent":[],'
+            '"failures_in_a_row":5,"causes":["OSError"]}]}'
+        ),
+    ),
+    (
+        UnreachableWorkers("h/1", {"a@1": "is silent"}, finds_no_worker=True, missing=("ingest",)),
+        '{"caller":"h/1","workers":[{"name":"a@1","reason":"is silent"}],"finds_no_worker":true,"missing":["ingest"]}',
     ),
     (Location("cell"), '{"store": "cell"}'),
     (

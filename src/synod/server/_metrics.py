@@ -112,6 +112,9 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
         "gauge",
         "1 for a route that was overloaded in the last minute; `synod doctor` names the remedy for its bottleneck",
     ),
+    "synod_operation_requests": ("counter", "Requests for an operation of a namespace, as its workers report them"),
+    "synod_operation_seconds": ("histogram", "Time that a request for an operation has spent in its worker"),
+    "synod_workers": ("gauge", "Registered workers of a namespace"),
 }
 """Name (a counter's without `_total`), type and help."""
 
@@ -151,6 +154,15 @@ LABELS: Final = {
         "`service` and `chroot` are as in `synod_calls_pending`. `process` names an instance of the service, and `method` "
         "and `route` one of its routes. See docs/reference/metrics.md#requests-of-a-service."
     ),
+    "synod_operation_requests": (
+        "The labels are those of `synod_operation_seconds`, and `outcome`: `ok`, `busy` (the key stayed locked), "
+        "`client_error` (the value did not fit the handler's type) or `error` (an exception, or a lost lock)."
+    ),
+    "synod_operation_seconds": (
+        "`service` is `system:NAMESPACE`, and `chroot` is as in `synod_calls_pending`. `process` names a worker, and "
+        "`operation` one of its operations. See docs/reference/metrics.md#requests-of-workers."
+    ),
+    "synod_workers": "The labels are `service` (`system:NAMESPACE`), `chroot` and `health`, as `synod services` shows it.",
     "synod_plain_connections": "`of` is `clients` or `peers`.",
     "synod_peer_connected": "`peer` is the other replica's ID.",
     "synod_site_age_seconds": "`site` is its name.",

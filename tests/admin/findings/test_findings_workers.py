@@ -1,4 +1,4 @@
-"""The doctor reports the workers that callers cannot reach, and raises no alarm outside the firewall."""
+"""The doctor reports the workers that fail or that callers cannot reach, and raises no alarm outside the firewall."""
 
 from __future__ import annotations
 
@@ -51,3 +51,30 @@ def test_a_closed_port_is_a_warning_only_if_another_is_open(
     ports: dict[str, str | None], health: str, expected: list[str]
 ) -> None:
     assert found(Cell().observed(namespaces=pics(A, B, health=health), worker_ports=ports)) == expected
+
+
+def worker(operations: str, failing: str = "", health: str = "serving") -> dict[str, Any]:
+    return {
+        "label": "a",
+        "address": A,
+        "health": health,
+        "operations": [{"name": name} for name in operations.split()],
+        "failing": [{"operation": name, "failures": 5, "causes": ["OSError"]} for name in failing.split()],
+    }
+
+
+@pytest.mark.parametrize(
+    ("workers", "level"),
+    [
+        ([worker("", "handle"), worker("")], "warning"),
+        ([worker("", "handle"), worker("", "renamed")], "critical"),
+        ([worker("", "handle"), worker("", health="stalled")], "critical"),
+        ([worker("", "handle"), worker("ingest")], "warning"),
+        ([worker("ingest", "ingest"), worker("")], "warning"),
+        ([worker("ingest search", "ingest"), worker("ingest search", "search")], "warning"),
+        ([worker("ingest search", "ingest"), worker("search")], "critical"),
+    ],
+)
+def test_a_failing_worker_is_critical_if_no_other_can_take_its_requests(workers: list[Any], level: str) -> None:
+    seen = Cell().observed(namespaces=[{"name": "system:pics", "chroot": "", "workers": workers}])
+    assert found(seen) == [f"{level} service-worker-failing:system:pics"]

@@ -164,7 +164,7 @@ def _overloaded(name: str, overloads: Sequence[Document]) -> Finding:
         ["The record {0} of {1} is overloaded", keys[0], name]
         if len(keys) == 1
         else ["Records of {0} are overloaded", name],
-        [["Writes kept being refused or restarted within the last 10 minutes, because of {0}.", _listed(keys)]],
+        [["Writes kept being refused or restarted within the last 10 minutes, because of {0}.", listed(keys)]],
         [
             ["Move slow work out of the handlers that use such a record, or spread its data over several records."],
             ["`{0}` shows the counts.", shlex.join(("synod", "services", name))],
@@ -188,7 +188,7 @@ def _routes_overloaded(name: str, instances: Sequence[Document]) -> Finding:
         [
             [
                 "In the last minute, {0} got more requests than these processes could serve: {1}.",
-                _listed(routes),
+                listed(routes),
                 _processes(instances),
             ]
         ],
@@ -246,7 +246,7 @@ def _failures_of(route: Document) -> Sentence:
     if route["rate"] > route["server_error_rate"]:
         percent = round(100 * route["server_error_rate"] / route["rate"])
     if route["causes"]:
-        causes = printable(_listed(route["causes"]))
+        causes = printable(listed(route["causes"]))
         return ["{0}: {1}% of the recent requests got 5xx, because of {2}.", title, percent, causes]
     return ["{0}: {1}% of the recent requests got 5xx.", title, percent]
 
@@ -270,7 +270,7 @@ def _died(name: str, path: str) -> Finding:
 
 
 def _processes(instances: Sequence[Document]) -> str:
-    return _listed([one["process"] or one["name"] for one in instances])
+    return listed([one["process"] or one["name"] for one in instances])
 
 
 def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
@@ -312,7 +312,7 @@ def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
             "service-stalled",
             name,
             ["An instance of {0} has stalled", name],
-            [["These processes are blocked, paused, dead or cut off from the cell: {0}.", _listed(stalled)]],
+            [["These processes are blocked, paused, dead or cut off from the cell: {0}.", listed(stalled)]],
             [["Check the machine and the log. Move blocking calls out of async handlers."]],
             _TAB,
         )
@@ -325,7 +325,7 @@ def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
             [
                 [
                     "Other instances get no response from {0}, so the writes that they forward there fail.",
-                    _listed(blocked),
+                    listed(blocked),
                 ]
             ],
             [
@@ -348,11 +348,12 @@ def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
             "service-mixed-versions",
             name,
             ["Service {0} runs several versions", name],
-            [["The versions are {0}.", _listed(sorted(versions, key=natural_order))]],
+            [["The versions are {0}.", listed(sorted(versions, key=natural_order))]],
             [["Finish the rollout, or roll it back."]],
             {**_TAB, "at_ms": started_ms},
         )
 
 
-def _listed(names: Sequence[str]) -> str:
+def listed(names: Sequence[str]) -> str:
+    """Return the first names, with commas."""
     return ", ".join(names[:NAMES_MAX]) + (", …" if len(names) > NAMES_MAX else "")

@@ -1,11 +1,14 @@
-"""Findings about the workers of a `DistributedSystem` that callers cannot reach.
+"""Findings about the workers of a `DistributedSystem` that are missing, that fail, or that callers cannot reach.
 
-The best evidence is a caller's own report, but that ends with the caller. Two more rules need no caller: a loopback
-address in a cell of several machines, and a port to which `synod doctor` cannot connect.
+Only a running caller's report tells missing workers from a batch that has finished.
+
+The best evidence of an unreachable worker is also a caller's report, but that ends with the caller. Two more rules need
+no caller: a loopback address in a cell of several machines, and a port to which `synod doctor` cannot connect.
 """
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -16,7 +19,7 @@ from ._coverage import located
 from ._finding import Document, Finding, Sentence
 from ._members import CellView
 from ._observations import Observations
-from ._services import NAMES_MAX
+from ._services import NAMES_MAX, listed
 
 _TAB: Final = {"tab": "services"}
 
@@ -34,6 +37,10 @@ def worker_findings(cell: CellView, seen: Observations) -> Iterator[Finding]:
     has_several_machines = len({one.host for one in cell.members if one.host and not is_loopback(one.host)}) > 1
     for namespace in seen.namespaces:
         name, workers = namespace["name"], namespace["workers"]
+        if namespace.get("unserved_callers"):  # a replica of 0.11.0 does not list this, nor `failing`
+            yield located(_missing(namespace), namespace)
+        if failing := [worker for worker in workers if worker.get("failing")]:
+            yield located(_failing(name, failing, is_outage=_has_failed_operation(workers)), namespace)
         if reported := [worker for worker in workers if worker["health"] == "unreachable"]:
             yield located(_unreachable(name, reported), namespace)
         serving = [worker for worker in workers if worker["health"] == "serving"]
@@ -45,6 +52,74 @@ def worker_findings(cell: CellView, seen: Observations) -> Iterator[Finding]:
 
 def _title(worker: Document) -> str:
     return printable(f"{worker['label']} ({worker['address']})")
+
+
+def _missing(namespace: Document) -> Finding:
+    name, operations = namespace["name"], namespace["missing_operations"]
+    callers = printable(listed(namespace["unserved_callers"]))
+    title: Sentence
+    advice: Sentence
+    if namespace["is_down"]:
+        title = ["No worker of {0} is running", readable_state_name(name)]
+        advice = ["Start the workers, and read the logs of those that have ended. Check the callers' `namespace`."]
+    else:
+        names = printable(listed([repr(operation) for operation in operations]))
+        title = ["No worker of {0} has the operation {1}", readable_state_name(name), names]
+        advice = ["Start a worker that has the operation, or correct the `path` of the requests."]
+    details: Sentence = ["These callers are running, but have sent no request for a minute: {0}.", callers]
+    if operations:
+        details = ["Requests of these callers wait or fail: {0}.", callers]
+    return Finding(
+        "critical" if operations else "warning", "service-worker-missing", name, title, [details], [advice], _TAB
+    )
+
+
+def _has_failed_operation(workers: Sequence[Document]) -> bool:
+    """Whether all workers that have some operation are failing in it. A single function has every operation."""
+    serving = [worker for worker in workers if worker["health"] == "serving"]
+    return any(
+        not any(_succeeds_in(other, failure["operation"] if worker["operations"] else None) for other in serving)
+        for worker in serving
+        for failure in worker["failing"]
+    )
+
+
+def _succeeds_in(worker: Document, operation: str | None) -> bool:
+    if operation is None or not worker["operations"]:
+        return not worker["failing"]
+    has_operation = any(own["name"] == operation for own in worker["operations"])
+    return has_operation and all(failure["operation"] != operation for failure in worker["failing"])
+
+
+def _failing(name: str, workers: Sequence[Document], *, is_outage: bool) -> Finding:
+    details: list[Sentence] = [
+        [
+            "{0}: the last {1} requests for {2} have failed, because of {3}.",
+            _title(worker),
+            failure["failures"],
+            printable(failure["operation"]),
+            printable(listed(failure["causes"])),
+        ]
+        for worker in workers
+        for failure in worker["failing"]
+    ]
+    del details[NAMES_MAX:]
+    if is_outage:
+        details.append(["No other worker serves such requests."])
+    return Finding(
+        "critical" if is_outage else "warning",
+        "service-worker-failing",
+        name,
+        ["Requests keep failing in a worker of {0}", readable_state_name(name)],
+        details,
+        [
+            [
+                "The callers' `HandlerFailed` has the traceback. Repair or stop the worker. If a release has caused this, roll it back."
+            ],
+            ["`{0}` shows the counts.", shlex.join(("synod", "services", readable_state_name(name)))],
+        ],
+        _TAB,
+    )
 
 
 def _unreachable(name: str, workers: Sequence[Document]) -> Finding:

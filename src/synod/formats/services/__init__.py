@@ -31,6 +31,8 @@ from ._traffic import (
     Overload,
     RouteCounts,
     RouteOverload,
+    causes_in,
+    counts_in,
     limits_for,
     most_contended,
 )
@@ -76,6 +78,8 @@ __all__ = [
     "RouteOverload",
     "Table",
     "UnreadableTable",
+    "causes_in",
+    "counts_in",
     "decode_suspects",
     "encode_suspects",
     "limits_for",

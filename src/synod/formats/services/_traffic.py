@@ -61,13 +61,14 @@ class RouteCounts(NamedTuple):
         """Read the valid routes of a report. Each name occurs once."""
         routes = {text_of(route, "name"): route for route in objects_of(fields, "routes")[:ROUTES_MAX]}
         found = (
-            cls(name, _counts(route, "total"), _counts(route, "recent"), _causes(route), _dropped_writes(route))
+            cls(name, counts_in(route, "total"), counts_in(route, "recent"), causes_in(route), _dropped_writes(route))
             for name, route in routes.items()
         )
         return tuple(route for route in found if route.total)
 
 
-def _causes(route: Mapping[str, Any]) -> tuple[str, ...]:
+def causes_in(route: Mapping[str, Any]) -> tuple[str, ...]:
+    """Read the types of the exceptions of a route, or of a worker's operation."""
     return tuple(name[:KEY_CHARS_MAX] for name in list_of(route, "causes")[:CAUSES_MAX] if isinstance(name, str))
 
 
@@ -75,9 +76,10 @@ def _dropped_writes(route: Mapping[str, Any]) -> float:
     return max(0, number_of(route.get("dropped_writes"), 0))
 
 
-def _counts(route: Mapping[str, Any], key: str) -> tuple[float, ...]:
-    counts = list_of(route, key)[:COUNTS]
-    return tuple(0 if count == 0 else max(0, number_of(count, 0)) for count in counts) if len(counts) == COUNTS else ()
+def counts_in(route: Mapping[str, Any], key: str, length: int = COUNTS) -> tuple[float, ...]:
+    """Read a list of counts; none if the list is too short."""
+    counts = list_of(route, key)[:length]
+    return tuple(0 if count == 0 else max(0, number_of(count, 0)) for count in counts) if len(counts) == length else ()
 
 
 class ContendedKey(NamedTuple):

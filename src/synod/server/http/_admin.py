@@ -35,11 +35,13 @@ from synod.server.page import (
     calls_list,
     instance_samples,
     latest_findings,
+    namespace_list,
     page_routes,
     refusal_list,
     route_samples,
     service_list,
     state_list,
+    worker_samples,
 )
 
 from ._callers import ask_callers
@@ -135,7 +137,9 @@ class _Collector(Collector):
             "synod_backup_last_timestamp_seconds": status["last_backup"] or 0,
         }
         for name, (kind, text) in FAMILIES.items():
-            if name.startswith(("synod_route_", "synod_service_")):  # see `_route_metrics`
+            if name.startswith(
+                ("synod_route_", "synod_service_", "synod_operation_", "synod_workers")
+            ):  # see `_route_metrics`
                 continue
             if kind == "histogram":
                 histogram: Histogram = getattr(measures, name.removeprefix("synod_"))
@@ -153,14 +157,16 @@ class _Collector(Collector):
 
 
 async def _route_metrics(view: AuthorizedView, shared: DashboardState, scrapers: Callers) -> bytes:
-    """Return the metrics of the services' routes. The first scrape that finds a service asks its instances to report."""
+    """Return the metrics of routes and operations. The first scrape that finds a service asks its instances to report."""
     # A replica that is cut off would show old counts, and then a leap that looks like a burst of requests.
     services = await service_list(view, shared) if view.status["readable"] else []
     refusals = await refusal_list(view, shared) if view.status["readable"] else []
+    namespaces = await namespace_list(view, shared) if view.status["readable"] else []
     reporting = [one for one in services if any(instance["can_report"] for instance in one["instances"])]
     scrapers.looked(service for service in reporting if not service["is_scraped"])
     lines = []
     families = await route_samples(view, reporting, refusals) | {"synod_service_instances": instance_samples(services)}
+    families |= await worker_samples(view, namespaces)
     for name, samples in families.items():
         kind, text = FAMILIES[name]
         full_name = f"{name}_total" if kind == "counter" else name

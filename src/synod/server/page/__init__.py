@@ -16,11 +16,13 @@ from ._events import LogEvents
 from ._history import Counters, Durations
 from ._jobs import job_document, job_named
 from ._lock_queues import holder_named
+from ._operations import worker_samples
 from ._routes import (
     PAGE_PATHS,
     DashboardState,
     calls_list,
     latest_findings,
+    namespace_list,
     page_routes,
     refusal_list,
     service_list,
@@ -49,9 +51,11 @@ __all__ = [
     "job_named",
     "latest_findings",
     "location_of",
+    "namespace_list",
     "page_routes",
     "refusal_list",
     "route_samples",
     "service_list",
     "state_list",
+    "worker_samples",
 ]

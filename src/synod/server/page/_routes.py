@@ -10,7 +10,8 @@ and disables all actions, and `synod locks` and `synod services` print a warning
 All paths but `/page/tree` accept `?chroot=/PATH`. `is_partial` is true if the viewer's credentials hide a part of a list.
 
 - `/page/locks` returns 50 locks from `?offset=N` on: those with waiters as `locks`, and the others as `idle_locks`.
-- `/page/now?after=MS` includes the graphs' samples after that Unix time as `history`, and each service's `traffic`.
+- `/page/now?after=MS` includes the graphs' samples after that Unix time as `history`, and the `traffic` of each service and
+  namespace.
 - `/page/state` lists each service's usage and limits, and state in PostgreSQL as `databases`. With
   `?path=/state/NAME&key=KEY`, `found` is that key's state, or null if it has none or the viewer may not read it.
 - `/page/services` also lists the workers of all chroots, as `namespaces`.
@@ -200,7 +201,9 @@ async def _answer(name: str, request: Request, view: AuthorizedView, shared: Das
         if "after" in request.query_params:
             more["history"] = shared.history.after(_number(request, "after"))
             services = await _viewed_services(view, shared)
-            more["traffic"] = traffic_rows(_all_rows("services", services.document))
+            more["traffic"] = traffic_rows(
+                [*_all_rows("services", services.document), *services.document["namespaces"]]
+            )
         return _write(await _now(view, scan, shared) | more)
     return await (
         _one_lock(view, scan, shared, path) if path else _locks(view, scan, shared, find, _number(request, "offset"))
@@ -311,6 +314,12 @@ async def state_list(view: AuthorizedView, shared: DashboardState) -> list[Docum
 async def service_list(view: AuthorizedView, shared: DashboardState) -> list[Document]:
     """Return the services of all chroots, for the metrics."""
     return _all_rows("services", (await _list("services", view, shared)).document)
+
+
+async def namespace_list(view: AuthorizedView, shared: DashboardState) -> list[Document]:
+    """Return the namespaces of all chroots with their workers, for the metrics."""
+    rows: list[Document] = (await _list("services", view, shared)).document["namespaces"]
+    return rows
 
 
 async def refusal_list(view: AuthorizedView, shared: DashboardState) -> list[Document]:

@@ -18,14 +18,15 @@ def summarize(*, services: list[Document], jobs: list[Document], namespaces: Seq
     """Return the summary, given the rows of the Services tab and of the Jobs tab."""
     return {
         "services": _first([*map(_service, services)]),
-        "namespaces": _first([_namespace(namespace) for namespace in namespaces if namespace["workers"]]),
+        "namespaces": _first([_namespace(namespace) for namespace in namespaces if _is_in_use(namespace)]),
         "jobs": _first([*map(_job, jobs)]),
     }
 
 
 def traffic_rows(services: list[Document]) -> list[Document]:
-    """Return what the graphs need of each service that has reported requests."""
-    return [{field: one.get(field) for field in ("name", "chroot", "traffic")} for one in services if one.get("routes")]
+    """Return what the graphs need of each service or namespace that has reported requests."""
+    reporting = [one for one in services if one.get("routes") or one.get("operations")]
+    return [{field: one.get(field) for field in ("name", "chroot", "traffic")} for one in reporting]
 
 
 def _first(rows: list[Document]) -> Document:
@@ -46,15 +47,20 @@ def _service(service: Document) -> Document:
     }
 
 
+def _is_in_use(namespace: Document) -> bool:
+    return bool(namespace["workers"] or namespace["unserved_callers"])
+
+
 def _namespace(namespace: Document) -> Document:
     workers = namespace["workers"]
-    serving = sum(worker["health"] == "serving" for worker in workers)
+    serving = sum(worker["health"] == "serving" and not worker["failing"] for worker in workers)
     return {
         "name": namespace["name"],
         "chroot": namespace["chroot"],
         "workers": len(workers),
         "serving": serving,
-        "is_healthy": serving == len(workers),
+        "versions": sorted({worker["version"] for worker in workers if worker["version"]}, key=natural_order),
+        "is_healthy": serving == len(workers) and not namespace["unserved_callers"],
     }
 
 

@@ -33,8 +33,17 @@ _TITLES: Final = (
 """A column that is empty in all rows is left out."""
 
 _WORKER_TITLES: Final = (
-    *("namespace", "worker", "address", "handler", "synod", "age", "running", "handled", "failed", "state"),
+    *("namespace", "worker", "address", "handler", "operations", "version", "synod", "age"),
+    *("running", "handled", "failed", "state"),
 )
+
+_OPERATION_TITLES: Final = (
+    *("namespace", "operation", "workers", "requests/s", "errors/s", "p50 ms", "p99 ms"),
+    *("requests", "errors", "bad input"),
+)
+
+_OPERATIONS_MAX: Final = 5
+"""Operations that the row of a worker names."""
 
 _ROUTE_TITLES: Final = (
     *("service", "route", "requests/s", "errors/s", "restarts/s", "p50 ms", "p99 ms"),
@@ -73,7 +82,8 @@ def services(
 
     Shows each instance's version and health, its share of the keys (shards) and of the requests, the rate, errors,
     latency and restarts of each route, the most contended keys, and the oldest requests in flight. For each worker of a
-    DistributedSystem, shows its running handlers, and how many have ended and failed since its start.
+    DistributedSystem, shows its version and operations, its running handlers, and how many have ended and failed since
+    its start. For each operation, shows the rate, errors and latency.
 
     Example: synod services inventory
     """
@@ -173,8 +183,8 @@ def services_text(found: dict[str, Any], name: str) -> str:
 
 
 def _workers_text(namespaces: list[dict[str, Any]], now_ms: int) -> str:
-    """Return the table of workers, and below it what their callers report."""
-    rows, notes = [], []
+    """Return the table of workers, below it what their callers report, and then the table of operations."""
+    rows, notes, unserved, operations = [], [], [], []
     for namespace in namespaces:
         title = readable_state_name(namespace["name"])
         for worker in namespace["workers"]:
@@ -183,6 +193,9 @@ def _workers_text(namespaces: list[dict[str, Any]], now_ms: int) -> str:
                 printable(f"{report['caller']} reports that {worker['label']} {report['reason']}")
                 for report in worker["reports"]
             ]
+        if namespace.get("unserved_callers"):  # a replica of 0.11.0 lists only the workers
+            unserved.append(_unserved_note(title, namespace))
+        operations += [_operation_row(title, operation) for operation in namespace.get("operations", ())]
         if not namespace["workers"]:
             state = "no worker is running" if namespace["is_down"] else "no worker is visible to you"
             rows.append({"namespace": title, "state": state})
@@ -191,7 +204,27 @@ def _workers_text(namespaces: list[dict[str, Any]], now_ms: int) -> str:
             "unreachable: open the worker's port in the firewall; SYNOD_INTERNAL_PORTS selects the ports, and SYNOD_HOST "
             "the address"
         )
-    return "\n".join([*_table(_WORKER_TITLES, rows), *notes])
+    lines = [*_table(_WORKER_TITLES, rows), *notes, *unserved]
+    if operations:
+        lines += ["", *escaped_table([_OPERATION_TITLES, *operations])]
+    return "\n".join(lines)
+
+
+def _unserved_note(title: str, namespace: dict[str, Any]) -> str:
+    missing = (
+        "" if namespace["is_down"] else f" with the operation {', '.join(map(repr, namespace['missing_operations']))}"
+    )
+    return printable(f"these callers find no worker of {title}{missing}: {', '.join(namespace['unserved_callers'])}")
+
+
+def _operation_row(namespace: str, operation: dict[str, Any]) -> tuple[str, ...]:
+    return (
+        namespace,
+        operation["name"],
+        *(f"{operation[name]:g}" for name in ("workers", "rate", "error_rate")),
+        *("-" if operation[name] is None else f"{operation[name]:.0f}" for name in ("p50_ms", "p99_ms")),
+        *(f"{operation[name]:.0f}" for name in ("requests", "errors", "client_errors")),
+    )
 
 
 def _worker_row(namespace: str, worker: dict[str, Any], now_ms: int) -> dict[str, str]:
@@ -200,11 +233,15 @@ def _worker_row(namespace: str, worker: dict[str, Any], now_ms: int) -> dict[str
     state = worker["health"]
     if state == "unreachable":
         state = f"unreachable from {counted(worker['unreachable_from'], 'caller')}"
+    if failing := [failure["operation"] for failure in worker.get("failing", ())]:
+        state += f", failing in {_first_operations(failing)}"
     return {
         "namespace": namespace,
         "worker": worker["label"],
         "address": worker["address"],
         "handler": worker["handler"],
+        "operations": _first_operations([operation["name"] for operation in worker.get("operations", ())]),
+        "version": worker.get("version", ""),
         "synod": worker["synod"],
         "age": _age(now_ms - worker["started_ms"]) if worker["started_ms"] else "",
         "running": f"{load['running']}/{worker['concurrency']}",
@@ -212,6 +249,11 @@ def _worker_row(namespace: str, worker: dict[str, Any], now_ms: int) -> dict[str
         "failed": load["failed"],
         "state": state,
     }
+
+
+def _first_operations(names: list[str]) -> str:
+    rest = f" and {len(names) - _OPERATIONS_MAX} more" if len(names) > _OPERATIONS_MAX else ""
+    return ", ".join(names[:_OPERATIONS_MAX]) + rest
 
 
 def _table(titles: tuple[str, ...], rows: list[dict[str, str]]) -> list[str]:

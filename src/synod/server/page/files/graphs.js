@@ -3,6 +3,7 @@
 import { h } from "./dom.js";
 import { counted, moment, now, rounded, span } from "./format.js";
 import { t } from "./language.js";
+import { readableStateName } from "./names.js";
 import { serviceId } from "./parts.js";
 
 const MINUTE_MS = 60_000;
@@ -213,14 +214,18 @@ export const cellGraphs = () => {
   return [element, update];
 };
 
-/** Returns the graphs of a service, and the function that draws those of the given service. */
+/** Returns the graphs of a service or of a namespace's workers, and the function that draws those of the given one. */
 export const serviceGraphs = () => {
   const [element, draw] = graphRow();
-  const update = (service) =>
+  const update = (service) => {
+    const name = readableStateName(service.name);
     draw(serviceSamples.get(serviceId(service)) ?? [], [
-      [t("Requests"), service.name, lines([{ key: "rate", kind: "first" }], t("per second"))],
-      [t("Latency"), service.name, lines(pair(["p50_ms", t("median")], ["p99_ms", "p99"], true), "ms")],
-      [t("Errors and restarts"), service.name, lines(pair(["error_rate", t("errors")], ["restart_rate", t("restarts")]), "/s")],
+      [t("Requests"), name, lines([{ key: "rate", kind: "first" }], t("per second"))],
+      [t("Latency"), name, lines(pair(["p50_ms", t("median")], ["p99_ms", "p99"], true), "ms")],
+      service.traffic?.restart_rate === undefined
+        ? [t("Errors"), name, lines([{ key: "error_rate", kind: "first" }], t("per second"))]
+        : [t("Errors and restarts"), name, lines(pair(["error_rate", t("errors")], ["restart_rate", t("restarts")]), "/s")],
     ]);
+  };
   return [element, update];
 };

@@ -238,7 +238,7 @@ export const servicesTab = {
     return (d) => {
       const texts = (i) => [i.process, i.address, i.public_address, i.zone, i.version];
       const services = withNested(d.services, d);
-      sampleTraffic(services);
+      sampleTraffic([...services, ...d.namespaces]);
       const found = new Map(
         services.filter((s) => matches(s.name, s.chroot, ...s.instances.flatMap(texts))).map((s) => [serviceId(s), s]),
       );

@@ -22,7 +22,8 @@ const serviceRow = (s) =>
     s.instances ? t("{0} of {1} serving", s.serving, s.instances) : s.is_down ? t("no instances") : "–",
   );
 
-const namespaceRow = (n) => row(n, readableStateName(n.name), "", t("{0} of {1} serving", n.serving, n.workers));
+const namespaceRow = (n) =>
+  row(n, readableStateName(n.name), n.versions.join(", "), n.workers ? t("{0} of {1} serving", n.serving, n.workers) : t("no workers"));
 
 const jobRow = (job) =>
   row(job, job.app + "/" + job.title, job.began_ms > 0 && t("{0} ago", since(job.began_ms, true)), t(job.condition || job.state));
@@ -45,7 +46,7 @@ const list = (tab, title, empty, build) => {
 /** Returns the element, and the function that fills it. */
 export const summary = () => {
   const lists = [
-    list("services", t("Services"), t("No services are running."), (one) => (one.workers ? namespaceRow(one) : serviceRow(one))),
+    list("services", t("Services"), t("No services are running."), (one) => ("workers" in one ? namespaceRow(one) : serviceRow(one))),
     list("jobs", t("Jobs"), t("There are no jobs."), jobRow),
   ];
   const both = h(".briefs", {}, lists.map(({ section }) => section));

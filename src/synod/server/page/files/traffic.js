@@ -1,4 +1,4 @@
-/* What instances report about their requests: a service's graphs, its routes, and its most contended records. */
+/* What instances and workers report about their requests: graphs, routes or operations, and the most contended records. */
 import { code, h, keep } from "./dom.js";
 import { counted, rounded } from "./format.js";
 import { sampleTraffic, serviceGraphs } from "./graphs.js";
@@ -12,7 +12,7 @@ const cell = (label, ...content) => h("span.right", { "data-label": label }, con
 const rate = (label, perSecond, total, kind = "") =>
   cell(label, h("span" + (perSecond > 0 ? kind : ""), {}, rounded(perSecond)), h("span.quiet", {}, ` (${counted(total)})`));
 
-const latency = (label, ms) => cell(label, ms === null ? "–" : rounded(ms) + " ms");
+const latency = (label, ms) => cell(label, ms === null ? "–" : ms < 10_000 ? rounded(ms) + " ms" : rounded(ms / 1_000) + " s");
 
 const nameOf = (r) => r.method + " " + r.route;
 
@@ -66,6 +66,34 @@ export const traffic = () => {
     contention.hidden = !contended.length;
     const marked = contended.map((k) => ({ ...k, isOverloaded: overloads.some((one) => one.key === k.key) }));
     keep(keys, marked, (k) => k.key, keyRow);
+  };
+  return [element, update];
+};
+
+const operationRow = (o) =>
+  h(
+    ".row.route.small",
+    {},
+    h("span.cut", { title: o.name }, code(o.name)),
+    rate(t("requests/s"), o.rate, o.requests),
+    rate(t("errors/s"), o.error_rate, o.errors, ".act"),
+    cell(t("bad input"), h("span.quiet", {}, `(${counted(o.client_errors)})`)),
+    latency(t("median"), o.p50_ms),
+    latency("p99", o.p99_ms),
+  );
+
+/** Returns the part of a namespace's section on the Services tab, and the function that fills it. */
+export const operationTraffic = () => {
+  const [graphs, updateGraphs] = serviceGraphs();
+  const rows = h("div");
+  const head = columns("route", "operation", "requests/s", "errors/s", "bad input", "median", "p99");
+  const period = t("Rates and latencies cover the last 30 s. The totals of the running workers are in parentheses.");
+  const element = h(".traffic", {}, graphs, h(".sheet", {}, head, rows, h("p.pad.small.quiet", {}, period)));
+  const update = (namespace) => {
+    element.hidden = !namespace.operations.length;
+    if (element.hidden) return;
+    updateGraphs(namespace);
+    keep(rows, namespace.operations, (o) => o.name, operationRow);
   };
   return [element, update];
 };
