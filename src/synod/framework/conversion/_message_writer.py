@@ -79,8 +79,8 @@ def _preserving(model: object, form: Any, reader: Reader, place: Place) -> Any:
         except Mismatch as error:
             if not omit_defaults(form, error.suspects):
                 raise
-    if getattr(type(model), "__parameters__", ()) and not hasattr(model, "__pydantic_validator__"):
-        return form  # a generic dataclass does not know the types of its fields
+    if getattr(type(model), "__parameters__", ()):
+        return form  # a generic class does not know the types of its fields
     loaded = with_details(loaded, None, "", details_of(model, None, ""), warn=ignore_warning)
     for owner, name, problem in differences(model, loaded, type(model), "root", allows_relatives=True):
         raise Mismatch(place, f"{getattr(owner, '__name__', owner)}.{name} {problem}")

@@ -7,6 +7,7 @@ import enum
 import json
 import pathlib
 import socket
+import sys
 import tracemalloc
 import uuid
 from collections.abc import Callable, Sized
@@ -110,6 +111,10 @@ class Tree:
 
 @dataclasses.dataclass
 class Page[Item]:
+    items: list[Item]
+
+
+class ModelPage[Item](BaseModel):
     items: list[Item]
 
 
@@ -219,6 +224,7 @@ def test_a_value_arrives_equal(value, kind):
         ((1, 2), set[int], {1, 2}),
         ({"size": (1, 2)}, dict[str, Any], {"size": [1, 2]}),
         (Dog("rex"), Cat, Cat("rex")),
+        (ModelPage(items=[Hit(id="a")]), ModelPage[Hit], ModelPage[Hit](items=[Hit(id="a")])),
         (Cat(Language.GERMAN), Cat, Cat("de")),
         (" A ", Annotated[str, pydantic.AfterValidator(str.strip)], "A"),
         ("5", Annotated[int, pydantic.BeforeValidator(int)], 5),
@@ -386,6 +392,20 @@ def test_unset_fields_stay_unset_on_the_fast_path():
     hits = [Hit(id="a"), Hit(id="b", score=0.0)]
     assert message_of(hits, "value").text is not None
     assert [hit.model_fields_set for hit in received(hits, list[Hit])] == [{"id"}, {"id", "score"}]
+
+
+@both_kinds
+def test_a_small_model_takes_few_calls(base):
+    """A request converts its value and its result, and each is meant to add at most 75 Python calls."""
+    kind = record("Query", base, text=str, limit=(int, 10))
+    receiver, value, events = MessageType(kind, "value", is_result=False), kind(text="cats"), []
+    payload_of(value)  # fills the caches
+    sys.setprofile(lambda _frame, event, _argument: events.append(event))
+    try:
+        decode_typed(payload_of(value), receiver)
+    finally:
+        sys.setprofile(None)
+    assert events.count("call") <= 75
 
 
 def test_the_bytes_of_a_model_do_not_grow_on_the_wire():
