@@ -541,6 +541,14 @@ def test_a_mark_that_gives_no_key_fails_the_start(mark, message):
         keys_of(api({"POST /orders": mark}))
 
 
+def test_only_an_application_that_cannot_write_needs_no_key():
+    """An application without routes, or whose routes cannot be read, may still write."""
+    assert keys_of(api({"GET /usage": None}), "GET /usage") == [None]
+    for app in (api({"GET /usage": None, "POST /usage": None}), api({}), lambda _scope, _receive, _send: None):
+        with pytest.raises(synod.UserError, match="has no keys"):
+            keys_of(app)
+
+
 @pytest.mark.parametrize(
     "keys",
     [
