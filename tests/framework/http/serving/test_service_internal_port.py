@@ -96,6 +96,12 @@ async def test_the_port_needs_an_address_that_others_can_call(host):
     await port.close(0)
 
 
+async def test_an_address_that_the_machine_lacks_is_an_error_that_names_the_cure():
+    """That is the host's address for a container with published ports. Binding fails, so nothing is sent."""
+    with pytest.raises(UserError, match=r"SYNOD_HOST or host= must be an address of this machine.*published ports"):
+        await InternalPort(echo, secret=SECRET, host="192.0.2.1").open()
+
+
 async def test_a_port_in_use_is_an_error_that_names_it():
     """Nothing was started."""
     async with port_of(echo) as port:

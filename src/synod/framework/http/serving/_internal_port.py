@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import ipaddress
 import secrets
 import socket
@@ -67,6 +68,12 @@ FAREWELL_S: Final = 1.0
 SECRET_LENGTH_MIN: Final = 16  # characters
 
 _BACKLOG: Final = 2048  # as in uvicorn
+
+_FOREIGN_ADDRESS: Final = (
+    "SYNOD_HOST or host= must be an address of this machine or container, because callers connect to the address at which "
+    "the port listens. NAT and a container's published ports do not work: put the callers on the container's network, or "
+    "give the container the host's network."
+)
 
 NewProtocol = Callable[[], asyncio.Protocol]
 
@@ -171,7 +178,9 @@ class InternalPort:
                 )
             self._server = await loop.create_server(self._connected, sock=listener, ssl=context, backlog=_BACKLOG)
         except OSError as failure:
-            raise UserError(f"the internal port cannot listen on {where}: {failure}") from failure
+            is_foreign = isinstance(failure, socket.gaierror) or failure.errno == errno.EADDRNOTAVAIL
+            cure = f". {_FOREIGN_ADDRESS}" if is_foreign else ""
+            raise UserError(f"the internal port cannot listen on {where}: {failure}{cure}") from failure
         port = self._server.sockets[0].getsockname()[1]
         self._peer = Peer(str(Address(host, port)), pair.cert if pair else None, self._secret.newest)
 
