@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from _docs import page
+from _docs import ROOT, page
 from deploy.deploy_manifest import POD as POD_WITH_CA
 from deploy.deploy_manifest import validate
 from synod.tools.cli._run import run_service
@@ -109,7 +109,11 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert setting("Environment=SYNOD_DATA_DIR").startswith(f"/var/lib/{setting('StateDirectory')}/")
 
 
-@pytest.mark.parametrize("unit", sorted(FILES.parent.glob("*/*.service")), ids=lambda unit: unit.parent.name)
+@pytest.mark.parametrize(
+    "unit",
+    sorted(unit for folder in ("deploy", "examples") for unit in (ROOT / folder).glob("*/*.service")),
+    ids=lambda unit: unit.parent.name,
+)
 def test_a_child_that_runs_out_of_memory_does_not_stop_its_unit(unit: Path) -> None:
     assert "\nOOMPolicy=continue\n" in unit.read_text().partition("[Service]")[2]
 
