@@ -2,7 +2,7 @@
 
 The first row that applies counts:
 
-    join=True                               "machines"   they form a cell, and need the secret
+    join=True                               "machines"   they form a cell, and need the secret or `synod run --join`
     the `cell` argument, or a named cell    "cell"       the names are only labels
     a secret, unless join=False             "machines"
     otherwise                               "process"    replicas inside this process
@@ -25,11 +25,14 @@ import re
 import socket
 from collections.abc import Sequence
 from functools import cache
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from synod.base import UserError, is_ip_address
 from synod.certs import SECRET, SECRET_FILE, require_keyring
 from synod.client._internal import find_credentials, secret_variable
+
+if TYPE_CHECKING:
+    from synod.machine import ParentMachine
 
 _log = logging.getLogger("synod.service")
 
@@ -53,7 +56,8 @@ def place(names: Sequence[str], cell: object, *, join: bool | None, data_dir: st
     if not join and (not names or cell is not None or find_credentials(ignore_secret=True).named is not None):
         placement = "cell"
     elif join or (join is None and secret_variable() is not None):
-        require_keyring("a DistributedSystem on machines")
+        if parent_machine(names) is None:
+            require_keyring("a DistributedSystem on machines")
         if any(name.isdecimal() for name in names):  # the resolver would take 1 for the address 0.0.0.1
             raise UserError(
                 "with a secret, the nodes are machines, and a number names no machine. Pass host names, or pass "
@@ -73,6 +77,28 @@ def place(names: Sequence[str], cell: object, *, join: bool | None, data_dir: st
     return placement
 
 
+def parent_machine(names: Sequence[str]) -> ParentMachine | None:
+    """Return the machine of the `synod run --join` that has started this process, if the names are those of its cell.
+
+    The two lists may differ in part, as they do while machines are added or replaced.
+
+    Raises:
+        UserError: the names are those of another cell, and there is no secret for it.
+    """
+    from synod.machine import ParentMachine  # only here: other systems need not load it
+
+    parent = ParentMachine.find()
+    if parent is None or parent.listed_among(names):
+        return parent
+    if secret_variable() is None:
+        raise UserError(
+            f"join=True names the machines {', '.join(names)}, but `synod run --join` has started this process for the "
+            f"cell of {parent.hosts}, and does not pass on the secret. For that cell, spell the machines as in --join. "
+            "For another cell, pass `cell` instead of join=True, with a login for that cell."
+        )
+    return None
+
+
 @cache  # once for each process
 def warn_of_private_nodes(names: tuple[str, ...]) -> None:
     """Log that these nodes run inside this process, unless their names are placeholders."""
@@ -89,7 +115,7 @@ def _refuse_addresses(names: Sequence[str]) -> None:
         if _ADDRESS.search(name) and not is_ip_address(name.strip("[]")):
             raise UserError(
                 f"{name!r} is not a node: it looks like an address. For an HTTP server, write http://host:port. For "
-                "machines that form a cell, set SYNOD_SECRET and configure no other cell. For an existing cell, pass "
+                "machines that form a cell, pass join=True, which needs SYNOD_SECRET. For an existing cell, pass "
                 "its addresses as `cell` or in SYNOD_CELL, and give the nodes plain names."
             )
 
