@@ -53,6 +53,10 @@ class Cgroups:
             self._write(group, "memory.max", "max\n" if limit is None else f"{limit * MIB}\n")
         self._write(group, "memory.stat", "".join(f"{name} {number}\n" for name, number in stat.items()))
 
+    def set_high(self, limit: int | None, group: str = "") -> None:
+        """Write the limit in MiB at which version 2 stalls a group's processes."""
+        self._write(group, "memory.high", "max\n" if limit is None else f"{limit * MIB}\n")
+
     def set_kills(self, kills: int, group: str = "") -> None:
         """Write the number of a group's processes that the kernel has killed."""
         self.kills = kills

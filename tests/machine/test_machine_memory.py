@@ -17,6 +17,7 @@ from _cgroups import MIB, Cgroups
 from _edge_sites import Headquarters, headquarters  # noqa: F401 -- a fixture
 from _waiting import wait_for
 from machine.machine_processes import Machines, machines  # noqa: F401 -- a fixture
+from synod import BlockingCell
 from tools.runner.runner_process import Running
 
 pytestmark = pytest.mark.slow
@@ -62,6 +63,35 @@ def test_the_doctor_the_metrics_and_the_log_warn_and_a_restart_is_allowed(cgroup
     assert synod("status", cell=replica.hosts).returncode == 0
     wait_for(lambda: "memory is low" in replica.output(), "the warning")
     cgroups.set(limit=None, anon=205)
+    assert "memory-low" not in findings(replica)
+
+
+def test_a_replica_with_peers_warns_while_a_second_copy_of_its_data_still_fits(
+    cgroups: Cgroups,
+    machines: Machines,  # noqa: F811 -- the fixture
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The usual memory is at 78% of the limit, and the data needs another 3%."""
+    cgroups.set(limit=256, anon=200)
+    machines.begin()
+    monkeypatch.setenv("SYNOD_SECRET", machines.secret.reveal())
+
+    def doctor() -> str:
+        return synod("doctor", cell=machines.list(), environment={"SYNOD_SECRET": machines.secret.reveal()}).stdout
+
+    assert "low on memory" not in doctor()
+    with BlockingCell(machines.list()) as cell:
+        for number in range(16):
+            cell.create(f"/large-{number}", bytes(MIB // 2))
+    wait_for(lambda: "snapshot, it needs about 8 MiB more" in " ".join(doctor().split()), "the finding")
+    machines.says(0, "memory is low for catching up from a peer's snapshot")
+
+
+def test_the_only_replica_needs_no_memory_for_a_second_copy(cgroups: Cgroups, replica: Replica) -> None:
+    cgroups.set(limit=256, anon=200)
+    with BlockingCell(replica.hosts) as cell:
+        for number in range(16):
+            cell.create(f"/large-{number}", bytes(MIB // 2))
     assert "memory-low" not in findings(replica)
 
 

@@ -61,6 +61,31 @@ def test_the_fullest_limit_counts(imitate, version):
     assert limited_memory() == (50 * MIB, 100 * MIB)
 
 
+@pytest.mark.parametrize(
+    ("limit", "high", "lowest"), [(None, 100, 100), (200, 100, 100), (90, 100, 90), (90, None, 90)]
+)
+def test_a_limit_that_stalls_counts_like_one_that_kills(imitate, limit, high, lowest):
+    cgroups = imitate()
+    cgroups.set(limit=limit, anon=80)
+    cgroups.set_high(high)
+    assert limited_memory() == (80 * MIB, lowest * MIB)
+
+
+def test_a_kill_is_not_blamed_on_a_limit_that_only_stalls(imitate):
+    cgroups, watch = imitate(), OomWatch()
+    cgroups.set(limit=256, anon=80)
+    cgroups.set_high(100)
+    cgroups.set_kills(1)
+    assert "(256 MiB)" in watch.explain(-9)
+
+
+def test_growth_fills_a_small_limit_before_a_fuller_large_one(imitate):
+    cgroups = imitate(own="/pod/shop")
+    cgroups.set("pod/shop", limit=100, anon=50)
+    cgroups.set("pod", limit=1000, anon=600)
+    assert limited_memory(40 * MIB) == (50 * MIB, 100 * MIB)
+
+
 def test_the_limit_of_a_slice_applies_to_a_unit_without_the_controller(imitate):
     cgroups = imitate(own="/shop.slice/shop.service")
     cgroups.set("shop.slice", limit=100, anon=90)

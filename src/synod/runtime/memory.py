@@ -4,10 +4,12 @@ Linux keeps both in cgroups. A process is in one group, and the limit of every g
 usually sees only its own part of that tree, so the mount table says where a group's files are.
 
     what        cgroup v1                           cgroup v2
-    ----------  ----------------------------------  ---------------------------
-    the limit   memory.stat, with those above it    memory.max
+    ----------  ----------------------------------  -----------------------------------
+    the limit   memory.stat, with those above it    memory.max, or memory.high if lower
     its use     memory.stat                         memory.stat
     the kills   memory.oom_control                  memory.events
+
+At `memory.high` (systemd's `MemoryHigh=`), the kernel kills nothing, but stalls the processes, which then miss their heartbeats.
 
 Nothing here raises. On other systems, and if the files cannot be read, there is no limit and no kill.
 """
@@ -17,7 +19,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
@@ -31,6 +33,9 @@ _USED_V1: Final = ("total_rss", "total_shmem")
 _USED_V2: Final = ("anon", "shmem", "kernel_stack", "pagetables", "percpu", "slab_unreclaimable", "sock")
 """What the kernel cannot free without swap. `shmem` includes the files of a tmpfs. Version 1 does not tell the kernel's own
 memory from its cache of file names, which can fill a limit harmlessly."""
+
+_KILLING_LIMIT: Final = "memory.max"
+_STALLING_LIMIT: Final = "memory.high"
 
 _UNLIMITED_V1: Final = 1 << 62
 """Version 1 shows the absence of a limit as a number just below 2**63, which depends on the page size."""
@@ -55,12 +60,20 @@ class Memory(NamedTuple):
         """Whether an operator should raise the limit now."""
         return self.share >= LOW_SHARE
 
+    def after(self, growth_bytes: int) -> Memory:
+        """Return the memory once the processes use so much more."""
+        return Memory(self.used_bytes + growth_bytes, self.limit_bytes)
 
-def limited_memory() -> Memory | None:
-    """Return the fullest of the limits that apply to this process; None if there is none."""
+
+def limited_memory(growth_bytes: int = 0) -> Memory | None:
+    """Return the limit that is the fullest once this process has grown by so much, with its present use; None without a limit."""
+    return _fullest((_KILLING_LIMIT, _STALLING_LIMIT), growth_bytes)
+
+
+def _fullest(files_v2: Sequence[str], growth_bytes: int = 0) -> Memory | None:
     is_v1, groups = _own_groups()
-    limits = _limits_v1(groups) if is_v1 else _limits_v2(groups)
-    return max(limits, key=lambda memory: memory.share, default=None)
+    limits = _limits_v1(groups) if is_v1 else _limits_v2(groups, files_v2)
+    return max(limits, key=lambda memory: memory.after(growth_bytes).share, default=None)
 
 
 class OomWatch:
@@ -89,7 +102,7 @@ class OomWatch:
         """
         if exit_code != -_SIGKILL or self._count() <= self._kills:
             return ""
-        memory = limited_memory()  # the limit of a pod is invisible in its containers
+        memory = _fullest([_KILLING_LIMIT])  # the limit of a pod is invisible in its containers
         limit = "" if memory is None else f" ({memory.limit_bytes >> 20} MiB)"
         return (
             f"The kernel killed it for lack of memory. Raise the memory limit of its container or systemd unit{limit}, "
@@ -117,11 +130,12 @@ def _limits_v1(groups: list[Path]) -> Iterator[Memory]:
         yield Memory(sum(stat.get(name, 0) for name in _USED_V1), limit)
 
 
-def _limits_v2(groups: list[Path]) -> Iterator[Memory]:
+def _limits_v2(groups: list[Path], files: Sequence[str]) -> Iterator[Memory]:
     for group in groups:
-        limit = _text(group / "memory.max").strip()
-        if limit.isdecimal() and (stat := _numbers(group / "memory.stat")):
-            yield Memory(sum(stat.get(name, 0) for name in _USED_V2), int(limit))
+        texts = [_text(group / file).strip() for file in files]
+        limits = [int(text) for text in texts if text.isdecimal()]
+        if limits and (stat := _numbers(group / "memory.stat")):
+            yield Memory(sum(stat.get(name, 0) for name in _USED_V2), min(limits))
 
 
 def _own_groups() -> tuple[bool, list[Path]]:

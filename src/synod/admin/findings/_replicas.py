@@ -163,20 +163,23 @@ def stalled_logs(cell: CellView) -> Iterator[Finding]:
 
 
 def low_memory(cell: CellView) -> Iterator[Finding]:
-    """Yield the replicas that are close to a memory limit."""
+    """Yield the replicas that are close to a memory limit, or would be while they load a peer's snapshot."""
     for member, status in cell.responses:
         memory = status["memory"]
-        if memory and Memory(memory["used_bytes"], memory["limit_bytes"]).is_low:
+        if not memory:
+            continue
+        growth_bytes = memory.get("catch_up_bytes", 0)
+        if Memory(memory["used_bytes"], memory["limit_bytes"]).after(growth_bytes).is_low:
             used_mib, limit_mib = memory["used_bytes"] >> 20, memory["limit_bytes"] >> 20
+            details: list[Sentence] = [["Its container or systemd unit uses {0} of {1} MiB.", used_mib, limit_mib]]
+            if growth_mib := growth_bytes >> 20:
+                details.append(["To catch up from a peer's snapshot, it needs about {0} MiB more.", growth_mib])
             yield Finding(
                 "warning",
                 "memory-low",
                 str(member.id),
                 ["Replica {0} is low on memory", member.name],
-                [
-                    ["Its container or systemd unit uses {0} of {1} MiB.", used_mib, limit_mib],
-                    ["At the limit, the kernel kills a process."],
-                ],
+                [*details, ["At the limit, the kernel kills or stalls a process."]],
                 [["Raise the limit of every replica, because they all hold the same data."]],
             )
 

@@ -155,8 +155,8 @@ class Health:
         elif memory.is_low and not self._is_low_on_memory:
             self._is_low_on_memory = True
             _log.warning(
-                "%s: memory is low. The kernel kills a process at the limit of %d MiB. Raise the memory limit of this "
-                "instance's container or systemd unit",
+                "%s: memory is low. The kernel kills or stalls a process at the limit of %d MiB. Raise the memory limit "
+                "of this instance's container or systemd unit",
                 self._ownership.directory.service,
                 memory.limit_bytes >> 20,
             )
