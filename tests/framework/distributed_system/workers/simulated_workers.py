@@ -61,16 +61,20 @@ class Deployment:
         """Open a system in the test's own process."""
         return await self._closing.enter_async_context(self.system(**options))
 
-    async def add_workers(self, count, *, concurrency=1, handler=None, **options):
-        """Start workers, and wait until they have registered. A worker that is killed restarts."""
+    async def add_workers(self, count, *, concurrency=1, handler=None, operations=None, **options):
+        """Start workers, and wait until they have registered. A worker that is killed restarts.
+
+        With `operations`, they have a dict that gives the handler each of these names.
+        """
         opened = set()
 
         async def serve(number):
             async def recorded(request, system):
                 return await self._run(number, handler or _work, request, system)
 
+            functions = recorded if operations is None else dict.fromkeys(operations, recorded)
             while True:
-                async with self.system(recorded, concurrency=concurrency, **options):
+                async with self.system(functions, concurrency=concurrency, **options):
                     opened.add(number)
                     await wait_until(lambda: number in self._stopping, patience_s=float("inf"), every_s=1)
                 self._stopping.remove(number)

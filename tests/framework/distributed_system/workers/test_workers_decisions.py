@@ -29,4 +29,4 @@ def test_a_handler_runs_in_a_slot_and_each_slot_is_freed_once():
 
 def test_nothing_declines_or_cancels_a_handler_that_has_started():
     actions = {action for phase, _, action, _, _ in reachable() if phase in (Phase.RUNNING, Phase.ENDING)}
-    assert actions == {Action.NOTHING, Action.WATCH_HANDLER, Action.FREE_SLOT}
+    assert actions == {Action.NOTHING, Action.WATCH_HANDLER, Action.TELL_HANDLER, Action.FREE_SLOT}

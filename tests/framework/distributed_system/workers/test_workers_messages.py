@@ -203,7 +203,7 @@ def test_different_handlers_in_one_namespace_are_logged(local_hosts, unique, cap
     with synod.DistributedSystem(**options, handler=deposit), synod.DistributedSystem(**options, handler=deposit):
         assert "different handlers" not in caplog.text
         with synod.DistributedSystem(**options, handler=max):
-            assert "different handlers, and any of them may get a request: deposit, max." in caplog.text
+            assert "may reach any of them: deposit, max." in caplog.text
 
 
 def test_a_caller_reports_a_worker_that_it_cannot_reach(caplog):

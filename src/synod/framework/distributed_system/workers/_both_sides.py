@@ -13,7 +13,7 @@ from synod.framework.distributed_system.backends import Backend, SystemOptions
 from synod.framework.distributed_system.nodes import Node, NodeTable, WorkerNode
 from synod.framework.distributed_system.requests import RequestDeadline, RequestOutcome
 
-from .calling import Call, KnownWorker, Pool, Roster, Sender, prepare_call
+from .calling import Call, KnownWorker, Pools, Sender, prepare_call
 from .common import Registry
 from .serving import OwnWorkers
 
@@ -30,16 +30,17 @@ class Workers:
         assert backend.locks is not None
         self._backend, self._locks = backend, backend.locks
         self._registry = Registry(backend.cell, options.namespace, Layout(options.state_name))
-        self._known = Roster(self._registry, options)
-        self._pool = Pool(self._registry, self._known)
-        self._sender = Sender(self._pool)
-        self._registry.on_change = self._pool.refresh
-        self.own = OwnWorkers(self._registry, backend, options.concurrency)
+        self._pools = Pools(self._registry, options)
+        self._sender = Sender(self._pools)
+        self._registry.on_change = self._pools.refresh
+        is_alone = not backend.has_other_processes or backend.cell.is_in_process  # so no worker is starting elsewhere
+        self._knows_all_operations = is_alone and options.handlers is not None and bool(options.handlers.operations)
+        self.own = OwnWorkers(self._registry, backend, options.handlers)
 
     async def open(self, closing: contextlib.AsyncExitStack) -> None:
         """Find the workers."""
         closing.push_async_callback(self._registry.directory.stop)
-        closing.push_async_callback(self._pool.close)
+        closing.push_async_callback(self._pools.close)
         await self._registry.directory.start()
 
     # -- requests -------------------------------------------------------------------------------------
@@ -63,22 +64,27 @@ class Workers:
             return call
         # The workers would accept a removed user until its session has timed out.
         await require_accepted(self._registry.cell, "the request was not applied")
+        if self._knows_all_operations:
+            await self._pools.require_known(call.head.path)
         return await self._sender.send(call)
 
     # -- `system.nodes` -------------------------------------------------------------------------------
 
     async def read_nodes(self) -> NodeTable:
         """Ask the workers for their load, and the replicas for their roles."""
-        listed, _ = await asyncio.gather(self._backend.read_nodes(), self._known.read_loads())
+        if self._pools.everyone.are_options_changed():
+            self._pools.everyone.refresh()
+        listed, _ = await asyncio.gather(self._backend.read_nodes(), self._pools.everyone.read_loads())
         return self.shown(listed)
 
     def shown(self, listed: NodeTable) -> NodeTable:
         """Return a row for each worker, and for each replica whose name no worker has."""
         nodes = {node.name: node for node in listed}
-        workers = list(self._known.all())
+        workers = list(self._pools.everyone.all())
+        failing = {worker.name for worker in self._pools.known() if worker.failure}
         if not self._backend.has_other_processes:  # the entry of a stopped node remains while there is no majority
             workers = [worker for worker in workers if worker.label in self.own]
-        rows = [self._row_of(worker, nodes) for worker in workers]
+        rows = [self._row_of(worker, nodes, is_failing=worker.name in failing) for worker in workers]
         if self._backend.has_replicas:
             for name in nodes.keys() - {row.name for row in rows}:
                 row = WorkerNode(**dataclasses.asdict(nodes[name]))
@@ -86,12 +92,12 @@ class Workers:
         positions = {name: position for position, name in enumerate(nodes)}
         return NodeTable(sorted(rows, key=lambda row: (positions.get(row.name, len(positions)), row.name)))
 
-    def _row_of(self, worker: KnownWorker, nodes: dict[str, Node]) -> WorkerNode:
+    def _row_of(self, worker: KnownWorker, nodes: dict[str, Node], *, is_failing: bool) -> WorkerNode:
         replica = nodes.get(worker.label)
         machine = replica or nodes.get(worker.label.rpartition("/")[0])
         return WorkerNode(
             name=worker.label,
-            state="stopped" if worker.entry.is_draining else "failing" if worker.failure else "up",
+            state="stopped" if worker.entry.is_draining else "failing" if is_failing else "up",
             weight=worker.weight if machine is None else machine.weight,
             requests=self._sender.requests[worker.label],
             role=None if replica is None else replica.role,

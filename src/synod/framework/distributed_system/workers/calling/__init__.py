@@ -5,8 +5,9 @@ A request passes these modules in this order:
     `_call`          checks and encodes the request, in the caller's thread or task
     `_attempts`      its deadline, and when it is repeated
     `_key_line`      a write waits for this caller's earlier writes to the key
+    `_pools`         has a pool for each operation
     `_pool`          finds a free slot, or lets the request wait for one
-    `_reachability`  how long requests wait if no worker responds, and who is told
+    `_outage`        how long requests wait if no worker responds. `_reachability` tells the operator
     `_roster`        the policy, over a `_known_worker` with its connections for each entry of the registry
     `_claim`         the caller's end of one exchange
 """
@@ -16,7 +17,6 @@ from __future__ import annotations
 from ._attempts import Sender
 from ._call import Call, prepare_call
 from ._known_worker import KnownWorker
-from ._pool import Pool
-from ._roster import Roster
+from ._pools import Pools
 
-__all__ = ["Call", "KnownWorker", "Pool", "Roster", "Sender", "prepare_call"]
+__all__ = ["Call", "KnownWorker", "Pools", "Sender", "prepare_call"]

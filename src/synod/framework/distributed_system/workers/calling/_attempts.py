@@ -22,7 +22,7 @@ from collections import Counter
 from typing import Final
 
 from synod.base import LockLost, NotApplied, OperationTimeout, OutcomeUnknown
-from synod.framework.balance import Outcome
+from synod.framework.balance import NoEndpoint, Outcome
 from synod.framework.distributed_system.nodes import HandlerFailed, NodeLost
 from synod.framework.distributed_system.requests import RequestOutcome
 from synod.framework.distributed_system.workers.common import (
@@ -41,7 +41,8 @@ from ._call import Call
 from ._claim import Claim, Declined, WorkerFailed
 from ._key_line import KeyLine
 from ._known_worker import KnownWorker
-from ._pool import Pool
+from ._pool import NoWorker, Pool, Rerouted
+from ._pools import Pools
 
 _LOCK_WAIT_SHARE: Final = 0.9
 """Of the time that is left, so that a locked key gives a false outcome before the timeout raises an error."""
@@ -54,11 +55,10 @@ class Sender:
         requests: how many requests each worker was sent, by its label.
     """
 
-    def __init__(self, pool: Pool) -> None:
-        self.pool = pool
+    def __init__(self, pools: Pools) -> None:
+        self.pools = pools
         self.requests: Counter[str] = Counter()
         self._key_lines: weakref.WeakValueDictionary[bytes, KeyLine] = weakref.WeakValueDictionary()
-        self._canceled_after_s, self._canceled_until = math.inf, 0.0
 
     def line_of(self, key: bytes) -> KeyLine:
         """Return the line of this system's writes to a key."""
@@ -68,21 +68,23 @@ class Sender:
         """Return the outcome of a request, or raise one of the errors of `process_request`."""
         now = asyncio.get_running_loop().time
         began = now()
+        pool = self.pools.by_operation.get(call.head.path, self.pools.default)
         # A caller can also give up by cancellation, as in `wait_for`. The others will probably do so after the same time.
-        expected_s = self._canceled_after_s if began < self._canceled_until else math.inf
+        expected_s = pool.canceled_after_s if began < pool.canceled_until else math.inf
+        patience = Patience(began, call.timeout or expected_s, outage_s=call.timeout or 0.0)
         try:
-            return await Attempts(self, call, Patience(began, call.timeout or expected_s)).run()
+            return await Attempts(self, pool, call, patience).run()
         except asyncio.CancelledError:
-            self._canceled_after_s = now() - began
-            self._canceled_until = now() + 2 * self._canceled_after_s
+            pool.canceled_after_s = now() - began
+            pool.canceled_until = now() + 2 * pool.canceled_after_s
             raise
 
 
 class Attempts:
     """The attempts of one request."""
 
-    def __init__(self, sender: Sender, call: Call, patience: Patience) -> None:
-        self._sender, self._pool, self._call, self._patience = sender, sender.pool, call, patience
+    def __init__(self, sender: Sender, pool: Pool, call: Call, patience: Patience) -> None:
+        self._sender, self._pool, self._call, self._patience = sender, pool, call, patience
         self._now = asyncio.get_running_loop().time
         self._key = None if call.head.key is None else key_bytes(call.head.key)
         self._lock_wait_s = call.head.lock_wait_s  # what is left of it. Only the waits for the key use it up
@@ -117,7 +119,7 @@ class Attempts:
             )
         if self._loss is not None:
             return self._loss
-        cause = self._pool.obstacle() if claim is None else f"it still waited for the lock on {head.key!r}."
+        cause = self._pool.obstacle(head.path) if claim is None else f"it still waited for the lock on {head.key!r}."
         return NotApplied(f"the request was not applied: it did not start within {seconds:g} s, because {cause}")
 
     async def _in_turn(self) -> RequestOutcome:
@@ -150,7 +152,15 @@ class Attempts:
         call, has_waited = self._call, False
         patience = None if call.tries_once else self._patience
         while True:
-            self._claim = await self._pool.claim(self._key, patience, call.parent, is_first=has_waited)
+            pool = self._pool = self._sender.pools.by_operation.get(call.head.path, self._pool)
+            try:
+                self._claim = await pool.claim(self._key, patience, call.parent, is_first=has_waited)
+            except Rerouted:
+                continue
+            except NoWorker:
+                if self._sender.pools.by_operation.get(call.head.path, pool) is not pool:
+                    continue
+                raise NoEndpoint(f"the request was not applied, because {pool.obstacle(call.head.path)}") from None
             with contextlib.closing(self._claim), key_line.at_worker() if key_line else contextlib.nullcontext():
                 outcome = await self._try(self._claim)
             if outcome is not None:

@@ -77,6 +77,7 @@ def prepare_call(
         fences=held,
         depth=depth,
         trace=trace,
+        ancestors=() if parent is None else parent.lineage(),
     )
     return Call(
         head,

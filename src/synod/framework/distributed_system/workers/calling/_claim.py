@@ -92,8 +92,11 @@ class Claim:
             self._channel = await self.worker.channel(proof, connect_s)
         except NotSent as failure:
             raise WorkerFailed(f"cannot be reached ({_cause_of(failure)})") from None
+        operation = self.worker.operation
         if lender_id is None:
-            self._channel.send(Kind.CLAIM)
+            self._channel.send(Kind.CLAIM, operation)
+        elif operation:
+            self._channel.send(Kind.BORROW, lender_id, b" ", operation)
         else:
             self._channel.send(Kind.BORROW, lender_id)
 

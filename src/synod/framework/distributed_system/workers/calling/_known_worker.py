@@ -33,13 +33,19 @@ _LAST_RESPONSE_S: Final = 1.0
 
 _SYSTEM_CLOSED: Final = "was disconnected when this system was closed"
 
+NETWORK_ADVICE: Final = (
+    "If that worker runs, check its address (SYNOD_HOST), and that the firewall allows its port (SYNOD_INTERNAL_PORTS)."
+)
+
 
 class KnownWorker:
-    """One start of one worker.
+    """One start of one worker, for one operation. So each operation has its own connections, claims and durations.
 
     Attributes:
         name: of its entry.
         label: its name for the program.
+        operation: what a claim names; empty for a single function.
+        concurrency: its slots for that operation.
         is_registered: whether it still has its entry.
         is_closed: whether the caller's own system has ended the connections.
         weight: for the policy.
@@ -52,8 +58,10 @@ class KnownWorker:
         running: how many handlers it ran when it was last asked; None if it did not respond.
     """
 
-    def __init__(self, name: str, entry: WorkerEntry) -> None:
+    def __init__(self, name: str, entry: WorkerEntry, operation: str | None) -> None:
         self.name, self.entry = name, entry
+        self.operation = operation.encode() if operation and entry.operations else b""
+        self.concurrency = entry.slots_for(operation)
         self.label = worker_label(name)
         self.weight = WEIGHT_DEFAULT
         self.waiting_claims: dict[asyncio.Task[None], None] = {}
@@ -85,13 +93,17 @@ class KnownWorker:
     @property
     def is_available(self) -> bool:
         """Whether it may have a free slot: it is not known to be full or failed."""
-        return not self.waiting_claims and not self.failure and self.tries < self.entry.concurrency
+        return not self.waiting_claims and not self.failure and self.tries < self.concurrency
 
     def note_failure(self, reason: str, *, has_declined: bool) -> None:
         """Record why a claim has failed."""
         if not self.failure or has_declined != self.has_declined:
             self.failed_s = 0.0
         self.failure, self.has_declined = reason, has_declined
+
+    def describe_failure(self) -> str:
+        """Return a clause such as "node1 at 10.0.0.1:7200 cannot reach the cell"."""
+        return f"{self.label} at {self.entry.address} {self.failure}"
 
     def note_response(self) -> None:
         """Record that it has accepted a claim."""

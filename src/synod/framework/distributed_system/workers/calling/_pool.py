@@ -8,24 +8,26 @@ So a waiting claim is both the mark of a full worker and the probe of a failed o
 never ejects a worker.
 
 A request that a handler sends is *nested*. All slots may belong to handlers that wait for such requests, so a nested request can
-also borrow the slot of its parent.
+also borrow the slot of a handler that waits for it, if that slot is one of those that the request could get anyway.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+import math
+from collections.abc import Collection, Coroutine
 from functools import partial
 from typing import Any, Final
 
 from synod.base import SECOND, NoAuth, NotApplied
-from synod.client._internal import start_loop, start_task
-from synod.framework.balance import NoEndpoint, Outcome, Pick
+from synod.client._internal import start_task
+from synod.framework.balance import Outcome, Pick
 from synod.framework.distributed_system.workers.common import (
     SILENT_S,
     TICK_S,
     UNLIMITED,
+    Ancestor,
     Invocation,
     Line,
     Patience,
@@ -36,7 +38,7 @@ from synod.framework.picking import now_micros
 
 from ._claim import Claim, Declined, WorkerFailed
 from ._known_worker import KnownWorker
-from ._reachability import Reachability
+from ._outage import Outage
 from ._roster import Roster
 
 _log = logging.getLogger("synod.service")
@@ -55,27 +57,47 @@ _STALLED_S: Final = 30.0
 _STALLED_TICKS: Final = round(_STALLED_S / TICK_S)
 
 
+class Rerouted(Exception):
+    """A worker has announced an operation, so a waiting request should look for its pool again."""
+
+
+class NoWorker(Exception):
+    """A request gives up its wait for a slot. `Pool.obstacle` says why."""
+
+
 class Pool:
-    """The slots of one namespace's workers, as one caller sees them."""
+    """The slots of one operation, as one caller sees them. The owner calls `tick` every `TICK_S`.
+
+    Attributes:
+        canceled_after_s: how long a caller had waited when it last gave up by cancellation, as in `wait_for`.
+        canceled_until: until when other callers are expected to give up after the same time.
+    """
 
     def __init__(self, registry: Registry, workers: Roster) -> None:
         self._registry, self._workers = registry, workers
-        self._reachability = Reachability(registry)
+        self.canceled_after_s, self.canceled_until = math.inf, 0.0
+        self._outage = Outage(registry, workers.operation)
         self._line: Line[Claim] = Line()
         self._stalled_ticks = 0
         self._is_closed = False
         self._tasks: dict[asyncio.Task[None], None] = {}
-        self._keep(start_loop(registry.cell, "the watch on the workers", self._tick_forever))
-        self._keep(start_loop(registry.cell, "the report of unreachable workers", self._report_forever))
 
     def refresh(self) -> None:
         """Follow a change of the registry, or of the system's weights or policy."""
         self._workers.refresh()
         self._add_waiting_claims(len(self._line))
 
-    def obstacle(self) -> str:
+    def workers(self) -> Collection[KnownWorker]:
+        """Return the registered workers that have the operation."""
+        return self._workers.all()
+
+    def obstacle(self, path: str | None) -> str:
         """Return why a request has no slot, as sentences of which the first follows "because"."""
-        return self._reachability.obstacle(self._workers.all())
+        return self._outage.obstacle(self._workers.all(), path)
+
+    def reroute(self) -> None:
+        """Raise `Rerouted` in the waiting requests."""
+        self._line.fail(Rerouted)
 
     # -- a request's own steps ------------------------------------------------------------------------
 
@@ -91,19 +113,37 @@ class Pool:
             is_first: whether the request has already waited for its turn.
 
         Raises:
-            NotApplied: no worker is reachable, none is free for a caller that does not wait, or the system was closed.
+            NoWorker: no worker is reachable, or none is free for a caller that does not wait.
+            Rerouted: the request may belong to another pool now.
+            NotApplied: the system was closed.
         """
         if self._workers.are_options_changed():
             self.refresh()
         if (claim := await self._claim_free_slot(key, tried=[])) is not None:
             return claim
-        if parent is not None and (lender := self._workers.by_name.get(parent.worker_name)) is not None:
-            if patience is None and not (parent.loan.free and parent.borrowing.free):
-                raise self._no_worker()
+        if parent is not None and (lender := self._lender_for(parent)) is not None:
+            if patience is None and not self._can_lend_now(parent):
+                raise NoWorker
             return await self._wait_or_borrow(key, parent, lender)
-        if patience is None or await self._is_hopeless():
-            raise self._no_worker()
-        return await self._wait(key, patience, is_first=is_first)
+        if patience is None or await self._is_hopeless(patience):
+            raise NoWorker
+        return await self._wait(key, patience, is_first=is_first or parent is not None)
+
+    def _lender_for(self, parent: Invocation) -> Ancestor | None:
+        """Return the nearest waiting handler that can lend its slot.
+
+        Without one, return a waiting handler whose worker has the operation: that worker serves the request even while it drains.
+        """
+        candidates = [ancestor for ancestor in parent.lineage() if ancestor.worker_name in self._workers.by_name]
+        return next(filter(self._has_fitting_slot, candidates), candidates[0] if candidates else None)
+
+    def _has_fitting_slot(self, handler: Ancestor) -> bool:
+        worker = self._workers.by_name.get(handler.worker_name)
+        return worker is not None and worker.entry.has_same_slots(handler.operation, self._workers.operation)
+
+    def _can_lend_now(self, parent: Invocation) -> bool:
+        is_unused = parent.loan.free and parent.borrowing(self._workers.operation).free
+        return bool(is_unused) and self._has_fitting_slot(parent.lineage()[0])
 
     async def has_idle_worker(self, *, besides: KnownWorker) -> bool:
         """Return whether another worker has a free slot at this moment."""
@@ -168,16 +208,13 @@ class Pool:
         if not has_probe:
             self._add_waiting_claim(worker, None)
 
-    async def _is_hopeless(self) -> bool:
+    async def _is_hopeless(self, patience: Patience) -> bool:
         """Whether a new request should fail immediately. A worker that has started a moment ago must not be overlooked."""
-        if not self._reachability.is_hopeless(self._workers.all()):
+        if self._outage.seconds < patience.outage_s or not self._outage.is_hopeless(self._workers.all()):
             return False
         if self._registry.cell.state == "connected" and await self._registry.is_outdated():
-            self._reachability.restart_outage()
-        return self._reachability.is_hopeless(self._workers.all())
-
-    def _no_worker(self) -> NoEndpoint:
-        return NoEndpoint(f"the request was not applied, because {self.obstacle()}")
+            self._outage.restart()
+        return self._outage.is_hopeless(self._workers.all())
 
     async def _wait(self, key: bytes | None, patience: Patience, *, is_first: bool) -> Claim:
         """Wait in the line. The policy has no choice then, but it must count the request."""
@@ -189,10 +226,10 @@ class Pool:
             self._count(claim, self._workers.pick(key, [claim.worker]))
         return claim
 
-    async def _wait_or_borrow(self, key: bytes | None, parent: Invocation, lender: KnownWorker) -> Claim:
-        """Return the parent's slot or the next free slot, whichever comes first."""
+    async def _wait_or_borrow(self, key: bytes | None, parent: Invocation, lender: Ancestor) -> Claim:
+        """Return the lender's slot or the next free slot, whichever comes first."""
         rivals = [
-            asyncio.create_task(self._borrow(parent, lender)),
+            asyncio.create_task(self._borrow(parent, lender, self._workers.by_name[lender.worker_name])),
             asyncio.create_task(self._wait(key, UNLIMITED, is_first=True)),
         ]
         try:
@@ -207,13 +244,14 @@ class Pool:
                 elif not loser.cancelled() and loser.exception() is None:  # it has got a slot too
                     loser.result().give_back()
 
-    async def _borrow(self, parent: Invocation, lender: KnownWorker) -> Claim:
+    async def _borrow(self, parent: Invocation, lender: Ancestor, worker: KnownWorker) -> Claim:
+        borrowing = parent.borrowing(self._workers.operation)
         while True:
-            await parent.borrowing.take()
-            # After a new session, the parent's worker has the same name.
-            claim = Claim(self._workers.by_name.get(lender.name, lender))
+            await borrowing.take()
+            # After a new session, the lender's worker has the same name.
+            claim = Claim(self._workers.by_name.get(worker.name, worker))
             try:
-                await claim.ask(self._registry, _RESPONSE_S, lender_id=parent.id)
+                await claim.ask(self._registry, _RESPONSE_S, lender_id=lender.id.encode())
                 await claim.wait_for_grant()
             except WorkerFailed:
                 claim.close()
@@ -223,7 +261,7 @@ class Pool:
             else:
                 return claim
             finally:
-                parent.borrowing.give_back()
+                borrowing.give_back()
             await asyncio.sleep(TICK_S)
 
     # -- the claims that wait for the line ------------------------------------------------------------
@@ -233,7 +271,7 @@ class Pool:
         if not requests:
             return
         for worker in self._workers.usable():
-            wanted = 1 if worker.failure else min(requests, worker.entry.concurrency, _WAITING_CLAIMS_MAX)
+            wanted = 1 if worker.failure else min(requests, worker.concurrency, _WAITING_CLAIMS_MAX)
             for _ in range(wanted - len(worker.waiting_claims)):
                 self._add_waiting_claim(worker, None)
 
@@ -289,33 +327,24 @@ class Pool:
 
     # -- in the background ----------------------------------------------------------------------------
 
-    async def _tick_forever(self) -> None:
-        while True:
-            await asyncio.sleep(TICK_S)
-            self._workers.tick()
-            self._reachability.tick(self._workers.all())
-            if self._reachability.is_hopeless(self._workers.all()):
-                self._line.fail(self._no_worker)
-            self._stalled_ticks = self._stalled_ticks + 1 if self._line else 0
-            if self._stalled_ticks == _STALLED_TICKS:
-                _log.warning(
-                    "%d requests have waited for a worker for %g s, because %s If handlers send requests from other "
-                    "threads, run those in contextvars.copy_context(), or they can wait for their own handler.",
-                    len(self._line),
-                    _STALLED_S,
-                    self.obstacle(),
-                )
-
-    async def _report_forever(self) -> None:
-        """This has its own task, because it waits for the cell."""
-        while True:
-            await asyncio.sleep(2 * TICK_S)
-            await self._reachability.report(self._workers.all())
+    def tick(self) -> None:
+        """Advance the timeouts, and fail the waiting requests if an outage has lasted too long."""
+        self._workers.tick()
+        self._outage.tick(self._workers.all())
+        if self._outage.is_hopeless(self._workers.all()):
+            self._line.fail(NoWorker, outage_s=self._outage.seconds)
+        self._stalled_ticks = self._stalled_ticks + 1 if self._line and not self._outage.seconds else 0
+        if self._stalled_ticks == _STALLED_TICKS:
+            _log.warning(
+                "%d requests have waited for a worker for %g s, because %s If handlers send requests from other "
+                "threads, run those in contextvars.copy_context(), or they can wait for their own handler.",
+                len(self._line),
+                _STALLED_S,
+                self.obstacle(self._workers.operation),
+            )
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        return self._keep(start_task(self._registry.cell, "the wait for a worker", work))
-
-    def _keep(self, task: asyncio.Task[None]) -> asyncio.Task[None]:
+        task = start_task(self._registry.cell, "the wait for a worker", work)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
@@ -328,7 +357,7 @@ class Pool:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._workers.close()
-        await self._reachability.close()
+        self._outage.close()
 
 
 def _closed() -> NotApplied:

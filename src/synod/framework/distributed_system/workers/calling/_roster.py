@@ -1,4 +1,4 @@
-"""A caller's list of the registered workers, and the load balancer that chooses among them.
+"""A caller's list of the workers for one operation, and the load balancer that chooses among them.
 
 The list combines two sources. The registry says which workers exist. The system's options give the balancing policy, and the
 weights of the nodes. `Roster.refresh` applies the changes of both.
@@ -13,11 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
-from synod.formats.state import WorkerLoad
+from synod.formats.state import WorkerEntry, WorkerLoad
 from synod.framework.balance import Endpoint, Pick, View
 from synod.framework.balance._internal import AliasedView
 from synod.framework.distributed_system.backends import SystemOptions
@@ -28,21 +27,26 @@ from synod.framework.picking import make_balancer, now_micros
 
 from ._known_worker import KnownWorker
 
-_log = logging.getLogger("synod.service")
-
 _LOAD_PATH: Final = b"/load"
 
 
 class Roster:
-    """Keeps a `KnownWorker` for each entry of the registry, and chooses a worker for each request.
+    """Keeps a `KnownWorker` for each entry of the registry that it accepts, and chooses a worker for each request.
 
     The owner must call `refresh` when the registry changes or `are_options_changed` is true, and `tick` every `TICK_S`.
+
+    Args:
+        operation: that its claims name; None for the paths that only single functions take.
+        accepts: whether a worker belongs in the list.
 
     Attributes:
         by_name: the registered workers. The dict is replaced and never modified, so any thread may read it.
     """
 
-    def __init__(self, registry: Registry, options: SystemOptions) -> None:
+    def __init__(
+        self, registry: Registry, options: SystemOptions, operation: str | None, accepts: Callable[[WorkerEntry], bool]
+    ) -> None:
+        self.operation, self._accepts = operation, accepts
         self.by_name: dict[str, KnownWorker] = {}
         self._registry = registry
         self._seed = options.seed
@@ -56,7 +60,6 @@ class Roster:
 
         # A worker that has left the registry stays here until its last connection ends, because a result may still arrive.
         self._departed: list[KnownWorker] = []
-        self._handlers_in_last_warning: list[str] = []
 
     # -- choosing a worker ----------------------------------------------------------------------------
 
@@ -98,17 +101,18 @@ class Roster:
         self._update_workers_from_registry()
         self._assign_weights()
         self._balancer.update(self._view_for_balancer(), now_micros())
-        self._warn_of_different_handlers()
 
     def _update_workers_from_registry(self) -> None:
         """Add the new workers, update the entries of known workers, and move the others to `_departed`."""
         registered: dict[str, KnownWorker] = {}
         for name, entry in self._registry.entries.items():
+            if not self._accepts(entry):
+                continue
             worker = self.by_name.get(name)
             # A node that runs inside this process keeps its name when it restarts. Only the entry's secret, which is
             # random for each start, reveals the restart.
             if worker is None or worker.entry.secret != entry.secret:
-                worker = KnownWorker(name, entry)
+                worker = KnownWorker(name, entry, self.operation)
             worker.entry = entry
             if entry.is_draining:
                 worker.stop_waiting()  # it will grant no more slots to the claims that wait there
@@ -153,18 +157,6 @@ class Roster:
         alias_by_name = {name: label for label, name in newest_name_by_label.items()}
         view = View.of(Endpoint(worker.name, worker.entry.address, worker.weight) for worker in oldest_first)
         return AliasedView(view.endpoints, aliases=alias_by_name)
-
-    def _warn_of_different_handlers(self) -> None:
-        """Warn if the workers do not all run the same handler, unless the previous warning listed the same handlers."""
-        handlers = sorted({worker.entry.handler for worker in self.all() if not worker.entry.is_draining})
-        if len(handlers) > 1 and handlers != self._handlers_in_last_warning:
-            _log.warning(
-                "the workers of the namespace %r run different handlers, and any of them may get a request: %s. Give "
-                "each handler its own `namespace`, unless you are renaming it.",
-                self._registry.namespace,
-                ", ".join(handlers),
-            )
-            self._handlers_in_last_warning = handlers
 
     # -- connections ----------------------------------------------------------------------------------
 

@@ -15,7 +15,19 @@ from __future__ import annotations
 
 from ._channel import PAYLOAD_BYTES_MAX, Channel, Closed, Frame, Silent
 from ._decisions import GRACE_S, STEPS, Action, Event, Phase, keep_slot_s, may_move, slot_wait_s
-from ._frames import PROTOCOL_VERSION, RESULT_HEAD, SILENT_S, TICK_S, Failure, Head, Hello, Kind, Reason
+from ._frames import (
+    PROTOCOL_VERSION,
+    RESULT_HEAD,
+    REVISION,
+    SILENT_S,
+    TICK_S,
+    Ancestor,
+    Failure,
+    Head,
+    Hello,
+    Kind,
+    Reason,
+)
 from ._invocation import Invocation, current_invocation
 from ._lines import DURATIONS_KEPT, UNLIMITED, Line, Patience, Slots
 from ._registry import Registry, RegistryNode
@@ -27,11 +39,13 @@ __all__ = [
     "PAYLOAD_BYTES_MAX",
     "PROTOCOL_VERSION",
     "RESULT_HEAD",
+    "REVISION",
     "SILENT_S",
     "STEPS",
     "TICK_S",
     "UNLIMITED",
     "Action",
+    "Ancestor",
     "Channel",
     "Closed",
     "Event",

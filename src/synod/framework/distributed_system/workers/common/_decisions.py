@@ -25,6 +25,7 @@ class Phase(IntEnum):
 
     QUEUED = auto()  # it waits for a slot
     PREPARING = auto()  # it has a slot, and waits for a frame of the caller
+    CHANGING_SLOT = auto()  # it has a slot of the worker, and waits for one of its operation
     LOCKING = auto()  # a write has a slot, and waits for its lock
     PARKED = auto()  # a write waits for its lock without a slot
     NEEDS_SLOT = auto()  # a write has its lock, and waits for a slot
@@ -36,6 +37,7 @@ class Event(IntEnum):
     """What happens to an exchange."""
 
     GOT_SLOT = auto()
+    SLOT_DOES_NOT_FIT = auto()  # a caller with 0.11.0 names its operation only in the head
     WRITE_ARRIVED = auto()
     KEY_STAYS_LOCKED = auto()  # for longer than the write may keep its slot
     GOT_LOCK = auto()
@@ -58,35 +60,40 @@ class Action(IntEnum):
     SEND_BEAT = auto()
     SEND_FULL = auto()
     WATCH_HANDLER = auto()
+    TELL_HANDLER = auto()  # that it is abandoned
     CANCEL = auto()
     DECLINE = auto()
 
 
-_NOT_STARTED: Final = (Phase.QUEUED, Phase.PREPARING, Phase.LOCKING, Phase.PARKED, Phase.NEEDS_SLOT)
-_WITH_SLOT: Final = (Phase.PREPARING, Phase.LOCKING, Phase.RUNNING)
+_LOCKING: Final = (Phase.LOCKING, Phase.PARKED)
+_NOT_STARTED: Final = (Phase.QUEUED, Phase.PREPARING, Phase.CHANGING_SLOT, *_LOCKING, Phase.NEEDS_SLOT)
+_WITH_SLOT: Final = (Phase.PREPARING, Phase.CHANGING_SLOT, Phase.LOCKING, Phase.RUNNING)
 _WITHOUT_SLOT: Final = (Phase.QUEUED, Phase.PARKED, Phase.NEEDS_SLOT)
 _SAME: Final = None
 
 # fmt: off
 _ROWS: Final[tuple[tuple[tuple[Phase, ...], Event, Phase | None, Action], ...]] = (
-    # in these phases               this event                   leads to          and does
-    ((Phase.QUEUED,),               Event.GOT_SLOT,              Phase.PREPARING,  Action.NOTHING),
-    ((Phase.PREPARING,),            Event.WRITE_ARRIVED,         Phase.LOCKING,    Action.NOTHING),
-    ((Phase.LOCKING,),              Event.GOT_LOCK,              Phase.PREPARING,  Action.NOTHING),
-    ((Phase.LOCKING,),              Event.KEY_STAYS_LOCKED,      Phase.PARKED,     Action.FREE_SLOT),     # rules 1 and 5
-    ((Phase.LOCKING, Phase.PARKED), Event.TICK,                  _SAME,            Action.SEND_BEAT),
-    ((Phase.PARKED,),               Event.GOT_LOCK,              Phase.NEEDS_SLOT, Action.NOTHING),       # rule 2
-    ((Phase.NEEDS_SLOT,),           Event.TICK,                  _SAME,            Action.SEND_FULL),     # rule 2
-    ((Phase.NEEDS_SLOT,),           Event.GOT_SLOT,              Phase.PREPARING,  Action.NOTHING),
-    ((Phase.NEEDS_SLOT,),           Event.HANDLER_WAITS_FOR_KEY, _SAME,            Action.SHORTEN_WAIT),  # rule 3
-    ((Phase.NEEDS_SLOT,),           Event.SLOT_IS_LATE,          _SAME,            Action.GIVE_UP_LOCK),  # rules 3 and 4
-    ((Phase.PREPARING,),            Event.HANDLER_STARTED,       Phase.RUNNING,    Action.NOTHING),
-    ((Phase.RUNNING,),              Event.TICK,                  _SAME,            Action.WATCH_HANDLER),
-    # A handler that has started runs to its end, and keeps its key until then.
-    (_NOT_STARTED,                  Event.CALLER_LEFT,           _SAME,            Action.CANCEL),
-    (_NOT_STARTED,                  Event.DRAIN_BEGAN,           _SAME,            Action.DECLINE),
-    (_WITH_SLOT,                    Event.ENDED,                 Phase.ENDING,     Action.FREE_SLOT),
-    (_WITHOUT_SLOT,                 Event.ENDED,                 Phase.ENDING,     Action.NOTHING),
+    # in these phases        this event                   leads to             and does
+    ((Phase.QUEUED,),        Event.GOT_SLOT,              Phase.PREPARING,     Action.NOTHING),
+    ((Phase.PREPARING,),     Event.SLOT_DOES_NOT_FIT,     Phase.CHANGING_SLOT, Action.NOTHING),
+    ((Phase.CHANGING_SLOT,), Event.TICK,                  _SAME,               Action.SEND_BEAT),
+    ((Phase.CHANGING_SLOT,), Event.GOT_SLOT,              Phase.PREPARING,     Action.FREE_SLOT),
+    ((Phase.PREPARING,),     Event.WRITE_ARRIVED,         Phase.LOCKING,       Action.NOTHING),
+    ((Phase.LOCKING,),       Event.GOT_LOCK,              Phase.PREPARING,     Action.NOTHING),
+    ((Phase.LOCKING,),       Event.KEY_STAYS_LOCKED,      Phase.PARKED,        Action.FREE_SLOT),     # rules 1 and 5
+    (_LOCKING,               Event.TICK,                  _SAME,               Action.SEND_BEAT),
+    ((Phase.PARKED,),        Event.GOT_LOCK,              Phase.NEEDS_SLOT,    Action.NOTHING),       # rule 2
+    ((Phase.NEEDS_SLOT,),    Event.TICK,                  _SAME,               Action.SEND_FULL),     # rule 2
+    ((Phase.NEEDS_SLOT,),    Event.GOT_SLOT,              Phase.PREPARING,     Action.NOTHING),
+    ((Phase.NEEDS_SLOT,),    Event.HANDLER_WAITS_FOR_KEY, _SAME,               Action.SHORTEN_WAIT),  # rule 3
+    ((Phase.NEEDS_SLOT,),    Event.SLOT_IS_LATE,          _SAME,               Action.GIVE_UP_LOCK),  # rules 3 and 4
+    ((Phase.PREPARING,),     Event.HANDLER_STARTED,       Phase.RUNNING,       Action.NOTHING),
+    ((Phase.RUNNING,),       Event.TICK,                  _SAME,               Action.WATCH_HANDLER),
+    ((Phase.RUNNING,),       Event.CALLER_LEFT,           _SAME,               Action.TELL_HANDLER),  # it keeps its key
+    (_NOT_STARTED,           Event.CALLER_LEFT,           _SAME,               Action.CANCEL),
+    (_NOT_STARTED,           Event.DRAIN_BEGAN,           _SAME,               Action.DECLINE),
+    (_WITH_SLOT,             Event.ENDED,                 Phase.ENDING,        Action.FREE_SLOT),
+    (_WITHOUT_SLOT,          Event.ENDED,                 Phase.ENDING,        Action.NOTHING),
 )
 # fmt: on
 

@@ -6,8 +6,8 @@ caller cancels an exchange by closing its connection.
     frame      from    payload        meaning
     ---------  ------  -------------  ---------------------------------------------------------------------------
     HELLO      caller  `Hello`        the first frame of a connection. No link and no HTTP request starts with 1
-    CLAIM      caller                 begins an exchange, and asks for a slot
-    BORROW     caller  a run's ID     the same for the slot of a handler that waits for this request
+    CLAIM      caller  an operation   begins an exchange, and asks for a slot. A single function needs no name
+    BORROW     caller  a run's ID     the same for a request that this handler waits for. A space and an operation may follow
     FULL       worker                 no slot is free. The exchange keeps its place, and GRANT or READY follows
     GRANT      worker                 a slot is reserved
     UNUSED     caller                 ends the exchange: the caller no longer needs the slot
@@ -34,7 +34,7 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import IntEnum, StrEnum
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -43,6 +43,9 @@ from synod.formats import compact_json
 from synod.framework.key_locks import Key, key_bytes
 
 PROTOCOL_VERSION: Final = 1
+
+REVISION: Final = 1
+"""Counts the optional parts of this version. A worker names it in its entry, and uses those parts only if a caller does."""
 
 TICK_S: Final = 0.5
 """Both ends count silence in ticks of their own event loop, so that a pause of one end does not count against the other."""
@@ -117,6 +120,14 @@ class Hello(NamedTuple):
             return None
 
 
+class Ancestor(NamedTuple):
+    """A running handler that waits for a request."""
+
+    worker_name: str
+    id: str
+    operation: str | None
+
+
 class Head(NamedTuple):
     """A request without its value.
 
@@ -126,6 +137,7 @@ class Head(NamedTuple):
         fences: the key and the znode of each lock that the caller depends on. They fence the handler's writes too.
         depth: the number of handlers that wait for this request.
         trace: the headers that continue the caller's OpenTelemetry trace.
+        ancestors: the handlers that wait for this request, the innermost first.
     """
 
     type: str
@@ -137,6 +149,7 @@ class Head(NamedTuple):
     fences: list[tuple[Key, str]]
     depth: int
     trace: dict[str, str]
+    ancestors: Sequence[Ancestor] = ()
 
     @property
     def is_write(self) -> bool:
@@ -156,7 +169,8 @@ class Head(NamedTuple):
         fields = json.loads(str(payload, "ascii"))
         fields["key"] = None if fields["key"] is None else _decode_key(fields["key"])
         fields["fences"] = [(_decode_key(key), znode) for key, znode in fields["fences"]]
-        return cls(*[fields[name] for name in cls._fields])
+        fields["ancestors"] = [Ancestor(*ancestor) for ancestor in fields.get("ancestors", ())]
+        return cls(**{name: fields[name] for name in cls._fields if name in fields})
 
 
 class Failure(NamedTuple):

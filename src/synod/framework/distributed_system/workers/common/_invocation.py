@@ -22,7 +22,7 @@ from synod.framework.distributed_system.locks import FencingBlock, HeldLock, Loc
 from synod.framework.distributed_system.nodes import token_set
 from synod.framework.distributed_system.requests import Request
 
-from ._frames import Head
+from ._frames import Ancestor, Head
 from ._lines import Slots
 from ._values import decode_value
 
@@ -38,20 +38,33 @@ class Invocation:
         name: describes the holder in `system.locks`.
         lock: of a write, once the worker has acquired it.
         loan: the handler's slot. The worker lends it to one nested request at a time, until that request's handler ends.
-        borrowing: lets only one nested request at a time ask for the loan, so that the others need no connection.
+        operation: the name of the handler; None for a single function.
+        is_abandoned: whether the result can no longer reach the caller. It never becomes false again.
     """
 
-    def __init__(self, head: Head, locks: Locks, *, number: int, worker_name: str, label: str) -> None:
+    def __init__(
+        self, head: Head, locks: Locks, *, number: int, worker_name: str, label: str, operation: str | None
+    ) -> None:
         self.head, self.locks, self.worker_name = head, locks, worker_name
         self.name = f"the handler on {label}"
         self.lock: HeldLock | None = None
         self.id = b"%d" % number
-        self.loan, self.borrowing = Slots(1), Slots(1)
-        self.is_over = False
+        self.operation = operation
+        self.loan = Slots(1)
+        self.is_over = self.is_abandoned = False
+        self._borrowing: dict[str | None, Slots] = {}
         self._start_token = threading.Lock()
         self._label = label
         self._thread_id: int | None = None
         self._task: asyncio.Task[Any] | None = None
+
+    def lineage(self) -> list[Ancestor]:
+        """Return the handlers that wait for a request of this handler, starting with itself."""
+        return [Ancestor(self.worker_name, self.id.decode(), self.operation), *self.head.ancestors]
+
+    def borrowing(self, operation: str | None) -> Slots:
+        """Return what lets one nested request of an operation at a time ask for a loan. The others need no connection."""
+        return self._borrowing.setdefault(operation, Slots(1))
 
     def take_start(self) -> bool:
         """Return True for the first caller only: the thread that runs the handler, or the worker that withdraws the run."""
@@ -68,13 +81,20 @@ class Invocation:
 
     def abandon(self) -> None:
         """Make all further writes of the handler fail. A thread cannot be stopped, and a released lock would not fence it."""
+        self.note_caller_left()
         if self.lock is not None:
             self.lock.revoke()
+
+    def note_caller_left(self) -> None:
+        """Let the handler see that nobody waits for its result."""
+        self.is_abandoned = True
 
     def request(self, value: memoryview) -> Request:
         """Return the handler's first argument."""
         head = self.head
-        return Request(head.type, head.key, decode_value(value), method=head.method, path=head.path)
+        request = Request(head.type, head.key, decode_value(value), method=head.method, path=head.path)
+        object.__setattr__(request, "_invocation", self)  # for `is_abandoned`
+        return request
 
     @contextlib.contextmanager
     def entered(self, task: asyncio.Task[Any] | None) -> Iterator[None]:

@@ -23,10 +23,15 @@ DURATIONS_KEPT: Final = 8
 
 
 class Patience(NamedTuple):
-    """When a call began, by the event loop's clock, and how long its caller is expected to wait."""
+    """When a call began, by the event loop's clock, and how long its caller is expected to wait.
+
+    Attributes:
+        outage_s: the call's own timeout, for which it outwaits an outage of the workers; 0 without one.
+    """
 
     began: float
     seconds: float
+    outage_s: float = 0.0
 
     def can_finish(self, now: float, durations_s: Iterable[float]) -> bool:
         """Whether the time left covers the longest recent work, with a margin."""
@@ -88,10 +93,10 @@ class Line(Generic[T]):
             self._late[turn] = patience
         return self._late.popitem()[0]
 
-    def fail(self, make_error: Callable[[], Exception]) -> None:
-        """Raise an error in every waiting task."""
-        for turn in (*self._in_time, *self._late):
-            if not turn.done():
+    def fail(self, make_error: Callable[[], Exception], *, outage_s: float = math.inf) -> None:
+        """Raise an error in the waiting tasks, oldest first, except in those that outwait an outage of this length."""
+        for turn, patience in (*self._late.items(), *self._in_time.items()):
+            if not turn.done() and patience.outage_s <= outage_s:
                 turn.set_exception(make_error())
 
 

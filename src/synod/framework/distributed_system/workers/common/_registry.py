@@ -40,6 +40,15 @@ class Registry:
         self.entries = {name: entry for name, entry in decoded.items() if entry is not None}
         self.on_change()
 
+    def operations(self) -> list[str]:
+        """Return the names of the operations that any worker has."""
+        return sorted({name for entry in self.entries.values() for name in entry.operations})
+
+    def lacks(self, path: str | None) -> str:
+        """Say that no worker has an operation, in sentences of which the first follows "because"."""
+        fault = "its `path` names no operation" if path is None else f"no worker has the operation {path!r:.200}"
+        return f"{fault}. The workers of the namespace {self.namespace!r} have: {', '.join(self.operations())}."
+
     async def create(self) -> None:
         """Create the persistent znodes. They get the namespace's ACL, because a new znode inherits none."""
         await self.cell.ensure_path(self._root)

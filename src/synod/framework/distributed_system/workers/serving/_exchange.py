@@ -11,6 +11,7 @@ import logging
 import math
 from typing import Final
 
+from synod.base import UserError
 from synod.framework.distributed_system.direct_writes import Verdict
 from synod.framework.distributed_system.locks import HeldLock, Refusal
 from synod.framework.distributed_system.workers.common import (
@@ -46,6 +47,9 @@ _HUNG_S: Final = 60.0
 _NO_THREAD_S: Final = 1.0
 """How long a worker declines all claims after it could not start a thread."""
 
+_WRONG_WORKER_S: Final = 0.05
+"""Slows down a caller with 0.11.0 that tries this worker again and again, while those that have its operation are full."""
+
 
 class Exchange:
     """Serves one claim.
@@ -68,17 +72,28 @@ class Exchange:
         self._worker, self._channel, self._task, self._caller_hash = worker, channel, task, caller_hash
         self._loop = task.get_loop()
         self.is_nested = claim.kind is not Kind.CLAIM
-        self._slots = self._lender_of(claim).loan if self.is_nested else worker.slots
+        # `_slots` is where the exchange takes its slot. That is either the claimed slots, or the loan of one of them.
+        if self.is_nested:
+            self._claimed_slots, self._slots = self._slots_to_borrow(claim)
+        else:
+            self._slots = self._claimed_slots = worker.own_slots.get(
+                str(claim.payload, "utf-8", "replace"), worker.slots
+            )
         self._phase = Phase.QUEUED
         self._run: Invocation | None = None
         self._slot_wait: asyncio.Timeout | None = None  # of a write that has its lock
         self._hung_at = math.inf
 
-    def _lender_of(self, claim: Frame) -> Invocation:
-        lender = self._worker.runs.get(bytes(claim.payload)) if claim.kind is Kind.BORROW else None
+    def _slots_to_borrow(self, claim: Frame) -> tuple[Slots, Slots]:
+        """A handler lends its slot only to a request for the same slots, because others would exceed their `concurrency`."""
+        worker = self._worker
+        lender_id, _, operation = bytes(claim.payload).partition(b" ")
+        lender = worker.runs.get(lender_id) if claim.kind is Kind.BORROW else None
         if lender is None:
             raise Decline("expected a claim, or the ID of a running handler")
-        return lender
+        slots = worker.own_slots.get(operation.decode(errors="replace"), worker.slots)
+        can_lend = worker.own_slots.get(lender.operation, worker.slots) is slots
+        return slots, lender.loan if can_lend else slots
 
     # -- the actions ----------------------------------------------------------------------------------
 
@@ -101,6 +116,9 @@ class Exchange:
                 self._channel.send(Kind.FULL)
             case Action.WATCH_HANDLER:
                 self._watch_handler()
+            case Action.TELL_HANDLER:
+                assert self._run is not None
+                self._run.note_caller_left()
             case Action.CANCEL:
                 self._task.cancel()
             case Action.DECLINE:
@@ -155,7 +173,7 @@ class Exchange:
         if not self._slots.take_if_free():
             worker.require_serving(self._loop.time(), is_nested=self.is_nested)
             channel.send(Kind.FULL)
-            await self._slots.take()
+            await self._slots.take(is_first=self.is_nested and self._slots is self._claimed_slots)
         self.on(Event.GOT_SLOT)
         worker.require_serving(self._loop.time(), is_nested=self.is_nested)
         channel.send(Kind.GRANT)
@@ -163,8 +181,18 @@ class Exchange:
         if frame.kind is Kind.UNUSED:
             return None
         head = Head.decode(frame.payload)
+        operation = None if None in worker.runners else head.path
+        if operation not in worker.runners:
+            return await self._refuse_operation(head)
+        if (slots := worker.own_slots.get(operation, worker.slots)) is not self._claimed_slots:
+            await self._change_slot(slots)
         run = self._run = Invocation(
-            head, worker.locks, number=next(worker.numbers), worker_name=worker.name, label=worker.label
+            head,
+            worker.locks,
+            number=next(worker.numbers),
+            worker_name=worker.name,
+            label=worker.label,
+            operation=operation,
         )
         if head.is_write:
             if (refusal := await self._lock(run)) is not None:
@@ -187,6 +215,28 @@ class Exchange:
         if self._caller_hash not in directory.caller_hashes:
             raise Decline("does not know this caller as a writer of the namespace")
         self._channel.payload_bytes_max = PAYLOAD_BYTES_MAX
+
+    async def _refuse_operation(self, head: Head) -> Ending:
+        """Decline a request whose operation only other workers have, or else fail it. Only 0.11.0 sends such a request."""
+        registry = self._worker.registry
+        if any(entry.slots_for(head.path) for entry in registry.entries.values()):
+            await asyncio.sleep(_WRONG_WORKER_S)
+            raise Decline(f"lacks the operation {head.path!r:.200}")
+        if head.is_write:
+            self._channel.send(Kind.READY)
+        await self._channel.read(SILENT_S)  # the value
+        message = f"the request was not applied, because {registry.lacks(head.path)}"
+        return Ending(
+            Kind.FAILED, [Failure([base.__name__ for base in UserError.__mro__[:-1]], message, message).encode()]
+        )
+
+    async def _change_slot(self, slots: Slots) -> None:
+        """Exchange the slot of a claim that has named no operation for a slot of the request's operation."""
+        self.on(Event.SLOT_DOES_NOT_FIT)
+        await slots.take()
+        self.on(Event.GOT_SLOT)
+        self._slots = slots
+        self._worker.require_serving(self._loop.time(), is_nested=self.is_nested)
 
     async def _lock(self, run: Invocation) -> str | None:
         """Acquire the key's lock, and have a slot afterward. If that fails, return the reason for LOCKED."""
@@ -260,7 +310,7 @@ class Exchange:
 
     def _start_handler(self, run: Invocation, value: memoryview) -> asyncio.Future[Ending]:
         try:
-            return self._worker.runner.start(run, value)
+            return self._worker.runners[run.operation].start(run, value)
         except RuntimeError as error:
             if self._worker.has_no_thread_until == -math.inf:
                 _log.warning(

@@ -11,11 +11,12 @@ import signal
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from synod.base import SynodError, UserError
 from synod.client._internal import is_simulated, start_loop, start_with_retries
-from synod.framework.distributed_system.backends import Backend
+from synod.framework.distributed_system.backends import Backend, Handlers
+from synod.framework.distributed_system.nodes import is_async
 from synod.framework.distributed_system.workers.common import Head, Registry, current_invocation
 from synod.framework.http.peers import NotSent
 from synod.framework.http.serving import AddressWatch, internal_ports_of, own_address
@@ -35,11 +36,11 @@ _NOTICE_S: Final = 5.0
 class OwnWorkers:
     """Its coroutines run on the system's event loop. Any thread may call its other methods."""
 
-    def __init__(self, registry: Registry, backend: Backend, concurrency: int) -> None:
-        self._registry, self._backend, self._concurrency = registry, backend, concurrency
+    def __init__(self, registry: Registry, backend: Backend, handlers: Handlers | None) -> None:
+        self._registry, self._backend, self._handlers = registry, backend, handlers
         self._cell, self._locks = registry.cell, backend.usable_locks()
         self._suffix = "@" + self._cell.draw_name()[:16]
-        self._runner: HandlerRunner | None = None
+        self._runners: dict[str | None, HandlerRunner] = {}
         self._lock_timeout = 0.0
         self._workers: dict[str, Worker] = {}  # by their labels
         self._changing = asyncio.Lock()
@@ -53,7 +54,7 @@ class OwnWorkers:
     @property
     def has_started(self) -> bool:
         """Whether `start` was called."""
-        return self._runner is not None
+        return bool(self._runners)
 
     def call_at_stop(self, function: Callable[[], object]) -> None:
         """Call a function when no handler is meant to run any more."""
@@ -61,16 +62,22 @@ class OwnWorkers:
 
     # -- starting -------------------------------------------------------------------------------------
 
-    async def start(self, handler: Callable[..., Any], system: object, lock_timeout: float) -> None:
-        """Start the workers, unless they run. `system` is the handler's second argument.
+    async def start(self, lock_timeout: float, *, blocking_system: object, async_system: object = None) -> None:
+        """Start the workers, unless they run. Each handler gets the system of its own kind as its second argument.
 
         Raises:
             NotApplied: this client may not write the namespace, or a worker cannot listen.
         """
-        if self._runner is not None:
+        assert self._handlers is not None
+        if self._runners:
             return
-        self._runner, self._lock_timeout = HandlerRunner(handler, system), lock_timeout
-        self._closing.callback(self._runner.close)
+        self._lock_timeout = lock_timeout
+        self._runners = {
+            operation: HandlerRunner(function, async_system if is_async(function) else blocking_system)
+            for operation, function in self._handlers.functions.items()
+        }
+        for runner in self._runners.values():
+            self._closing.callback(runner.close)
         await start_with_retries(self._registry.create, "a worker")
         with contextlib.suppress(NotSent):  # only a refusal matters here: the registration would repeat it in silence
             await self._registry.prove_write_access()
@@ -94,13 +101,13 @@ class OwnWorkers:
                     await self._wait_for_entries()
 
     async def _start_worker(self, label: str) -> None:
-        assert self._runner is not None
+        assert self._handlers is not None
         worker = self._workers[label] = Worker(
             self._registry,
             self._locks,
-            self._runner,
+            self._handlers,
+            self._runners,
             name=key_name(label) + self._suffix,
-            concurrency=self._concurrency,
             lock_timeout=self._lock_timeout,
             on_start=partial(self._trace, label),
         )

@@ -26,6 +26,9 @@ class Shared:
         name: of the worker's entry.
         label: what the program calls the worker.
         secret: of its port.
+        runners: by the names of the operations. A single function has the key None.
+        slots: of the whole worker. Beside `own_slots`, they only admit the claims that name no operation.
+        own_slots: of each operation; empty if all requests share `slots`.
         lock_timeout_s: of its system.
         on_start: is called with the head of each request whose handler starts.
         runs: the running handlers, by their IDs.
@@ -36,8 +39,9 @@ class Shared:
     secret: str = field(repr=False)
     registry: Registry
     locks: Locks
-    runner: HandlerRunner
+    runners: dict[str | None, HandlerRunner]
     slots: Slots
+    own_slots: dict[str | None, Slots]
     lock_timeout_s: float
     on_start: Callable[[Head], None]
     is_draining: bool = False

@@ -18,8 +18,17 @@ from typing import Any, Final
 
 from synod.client._internal import clock_here, close_copy, is_simulated, leave_to_parent_at_fork, start_loop
 from synod.formats.state import WorkerEntry, worker_label
+from synod.framework.distributed_system.backends import Handlers
 from synod.framework.distributed_system.locks import Locks
-from synod.framework.distributed_system.workers.common import TICK_S, Head, Kind, Registry, RegistryNode, Slots
+from synod.framework.distributed_system.workers.common import (
+    REVISION,
+    TICK_S,
+    Head,
+    Kind,
+    Registry,
+    RegistryNode,
+    Slots,
+)
 from synod.framework.http.asgi import Receive, Scope, Send
 from synod.framework.http.serving import InternalPort
 from synod.framework.key_locks import TRY_S
@@ -43,9 +52,9 @@ class Worker:
     """Accepts the connections of callers from `open` to `close`.
 
     Args:
-        runner: calls the user's handler.
+        handlers: what the worker runs, and how many handlers can run at once.
+        runners: call those functions, and have the same keys.
         name: the name of the worker's znodes in the registry.
-        concurrency: the number of slots, which is how many handlers can run at once.
         lock_timeout: the system's time limit for acquiring a lock, in seconds.
         on_start: is called just before a handler starts, with the request's head (the request without its value).
 
@@ -57,10 +66,10 @@ class Worker:
         self,
         registry: Registry,
         locks: Locks,
-        runner: HandlerRunner,
+        handlers: Handlers,
+        runners: dict[str | None, HandlerRunner],
         *,
         name: str,
-        concurrency: int,
         lock_timeout: float,
         on_start: Callable[[Head], None],
     ) -> None:
@@ -68,11 +77,14 @@ class Worker:
         self.entry = WorkerEntry(
             address="",
             secret=secrets.token_urlsafe(),
-            concurrency=concurrency,
-            handler=runner.name,
+            concurrency=handlers.concurrency,
+            handler=handlers.name,
             session_timeout_ms=registry.cell.session_timeout_ms,
             synod=__version__,
             started_ms=clock_here().wall_ms(),
+            operations=handlers.operations,
+            shares_slots=not handlers.own_slots,
+            revision=REVISION,
         )
         self._registry, self._cell = registry, registry.cell
         self._shared = Shared(  # the state that all connections of this worker use
@@ -81,8 +93,9 @@ class Worker:
             secret=self.entry.secret,
             registry=registry,
             locks=locks,
-            runner=runner,
-            slots=Slots(concurrency),
+            runners=runners,
+            slots=Slots(handlers.concurrency),
+            own_slots={operation: Slots(count) for operation, count in handlers.own_slots.items()},
             lock_timeout_s=lock_timeout,
             on_start=on_start,
         )
