@@ -122,12 +122,12 @@ groups:
           summary: Replica {{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space.
           description: Delete files outside its data directory, or enlarge the file system, before it stops voting.
       - alert: SynodMemoryLow
-        expr: synod_memory_used_bytes / synod_memory_limit_bytes >= 0.8
+        expr: (synod_memory_used_bytes + synod_memory_catch_up_bytes or synod_memory_used_bytes) / synod_memory_limit_bytes >= 0.8
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: The container or unit of replica {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit.
-          description: Raise the limit of every replica, before the kernel kills a process.
+          summary: The container or unit of replica {{ $labels.instance }} needs {{ $value | humanizePercentage }} of its memory limit, if it must load a peer's snapshot.
+          description: Raise the limit of every replica, before the kernel kills or stalls a process.
       # A voter with a full disk or without a majority reports its age too, and has its own alerts.
       - alert: SynodEdgeSiteDisconnected
         expr: synod_state_age_seconds > 60 unless on (job, cell, instance) synod_voter == 1

@@ -305,6 +305,23 @@ tests:
         exp_samples:
           - {labels: '{alertname="SynodMemoryLow", cell="prod", instance="a"}', value: 1}
 
+  - name: one replica could not load a peer's snapshot without running low on memory
+    interval: 1m
+    input_series:
+      - {series: 'synod_memory_used_bytes{job="synod", cell="prod", instance="a"}', values: 500x40}
+      - {series: 'synod_memory_catch_up_bytes{job="synod", cell="prod", instance="a"}', values: 300x40}
+      - {series: 'synod_memory_limit_bytes{job="synod", cell="prod", instance="a"}', values: 1000x40}
+      - {series: 'synod_memory_used_bytes{job="synod", cell="prod", instance="b"}', values: 490x40}
+      - {series: 'synod_memory_catch_up_bytes{job="synod", cell="prod", instance="b"}', values: 300x40}
+      - {series: 'synod_memory_limit_bytes{job="synod", cell="prod", instance="b"}', values: 1000x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="c"}', values: 1x40}
+      - {series: 'up{job="synod", cell="prod", instance="c"}', values: 1x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="SynodMemoryLow", cell="prod", instance="a"}', value: 1}
+
   - name: an instance in its own container is low on memory
     interval: 1m
     input_series:

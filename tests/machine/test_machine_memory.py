@@ -58,6 +58,7 @@ def test_the_doctor_the_metrics_and_the_log_warn_and_a_restart_is_allowed(cgroup
     assert findings(replica)["memory-low"]["level"] == "warning"
     metrics = dict(line.rsplit(" ", 1) for line in http(replica.http_port, "/metrics")[1].splitlines())
     assert float(metrics["synod_memory_used_bytes"]) == 205 * MIB
+    assert float(metrics["synod_memory_catch_up_bytes"]) == 0
     assert float(metrics["synod_memory_limit_bytes"]) == 256 * MIB
     assert [http(replica.http_port, path)[0] for path in ("/readyz", "/stoppable")] == [200, 200]
     assert synod("status", cell=replica.hosts).returncode == 0

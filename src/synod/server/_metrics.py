@@ -63,6 +63,10 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_disk_free_bytes": ("gauge", "Free space on the file system of this replica's data directory"),
     "synod_disk_free_min_bytes": ("gauge", "Free space below which this replica warns of low disk space"),
     "synod_disk_waiting_seconds": ("gauge", "For how long a write has waited while the disk has finished nothing"),
+    "synod_memory_catch_up_bytes": (
+        "gauge",
+        "Estimated additional memory that this replica needs to load a peer's snapshot. Only with a limit",
+    ),
     "synod_memory_limit_bytes": (
         "gauge",
         "Memory limit of this replica's container or systemd unit. Only with a limit",

@@ -147,7 +147,7 @@ def _of_health(name: str, instances: Sequence[Document]) -> Iterator[Finding]:
                     "These processes are close to the memory limit of their container or systemd unit: {0}.",
                     _processes(short),
                 ],
-                ["At the limit, the kernel kills a process."],
+                ["At the limit, the kernel kills or stalls a process."],
             ],
             [["Raise the limit. During a reload, it must hold the old and the new instance."]],
             _TAB,

@@ -82,6 +82,7 @@ class _Collector(Collector):
             "synod_disk_free_bytes": ([], {} if free_bytes is None else {(): free_bytes}),
             "synod_disk_free_min_bytes": ([], {} if free_bytes_min is None else {(): free_bytes_min}),
             "synod_disk_waiting_seconds": ([], {(): status["disk"]["waiting_ms"] / 1000}),
+            "synod_memory_catch_up_bytes": ([], {(): memory["catch_up_bytes"]} if memory else {}),
             "synod_memory_limit_bytes": ([], {(): memory["limit_bytes"]} if memory else {}),
             "synod_memory_used_bytes": ([], {(): memory["used_bytes"]} if memory else {}),
             "synod_state_age_seconds": ([], {} if age_ms is None else {(): age_ms / 1000}),
