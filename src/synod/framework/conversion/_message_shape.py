@@ -179,9 +179,21 @@ def _of_class(cls: Any) -> dict[str, Any]:
     ]
     shape: dict[str, Any] = {"is": kind_of(cls), "classes": [base.__name__ for base in bases or [cls]]}
     if is_model(cls):
-        defaults = {field.keys[0]: constant_default(field) for field in stored_fields(cls)}
-        shape["defaults"] = {key: found["default"] for key, found in defaults.items() if found}
+        defaults = [(field, constant_default(field)) for field in stored_fields(cls)]
+        shape["defaults"] = {
+            field.keys[0]: found["default"]
+            for field, found in defaults
+            if found and not _may_be_secret(field.default())
+        }
     return shape
+
+
+def _may_be_secret(default: object) -> bool:
+    """A sender that has replaced a secret default does not mean to send it."""
+    try:
+        return b'"is":"secret"' in shape_text(shape_of(default, ()))
+    except Mismatch:
+        return True
 
 
 def shape_of_type(annotation: object, outer: tuple[type, ...] = ()) -> dict[str, Any]:

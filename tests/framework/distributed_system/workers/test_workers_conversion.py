@@ -408,6 +408,11 @@ def test_a_small_model_takes_few_calls(base):
     assert events.count("call") <= 75
 
 
+def test_a_secret_default_does_not_travel():
+    login = record("Login", "model", password=(pydantic.SecretStr, pydantic.SecretStr("built-in")))
+    assert b"built-in" not in bytes(payload_of(login(password="given")))
+
+
 def test_the_bytes_of_a_model_do_not_grow_on_the_wire():
     assert len(payload_of(Loose(data=[b"\xff" * 500_000, b"\0" * 500_000]))) < 1_001_000
 
