@@ -18,7 +18,7 @@ from framework.django_urls import urlconf
 from synod.admin.findings import english
 from synod.admin.findings._services import service_findings
 from synod.formats.services import BUCKETS, COUNTS, ERROR, OK, InstanceReport, RouteCounts
-from synod.framework.service.instance import _instance_reports
+from synod.framework.http.registry import _rates
 from synod.server.page._traffic import traffic_of
 
 SECRET, KEY = "hunter2", "/items/{sku}"
@@ -143,7 +143,7 @@ async def test_the_finding_clears_after_the_failures(tmp_path, monkeypatch):
             await http.get("/items/a")
         await explained(running, 1)
         rates = service._lifecycle.instance._reports._rates
-        for _ in range(_instance_reports.SAMPLES):  # as when 30 s have passed
+        for _ in range(_rates.SAMPLES):  # as when 30 s have passed
             rates.close()
             rates._sample()
         await shown(running, lambda one: one["routes"] and not details(one))

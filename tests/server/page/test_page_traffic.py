@@ -29,8 +29,8 @@ from framework.django_urls import urlconf
 from synod.admin.findings import english
 from synod.admin.findings._services import service_findings
 from synod.formats.services import COUNTS
-from synod.framework.http.registry import _reports
-from synod.framework.service.instance import _instance_reports, _traffic
+from synod.framework.http.registry import _rates, _reports
+from synod.framework.service.instance import _traffic
 from synod.framework.shards import _contended_keys
 from synod.framework.tables.contention import _contention
 from synod.server.http import _callers
@@ -155,7 +155,7 @@ async def test_a_scrape_starts_reports_that_last_and_an_idle_service_writes_noth
     """Also in a chroot, and after the dashboard has asked for reports in its own way."""
     monkeypatch.setattr(_reports, "ASKED_S", 1e-3)
     monkeypatch.setattr(page_callers, "AGAIN_S", 0.0)
-    monkeypatch.setattr(_instance_reports, "SAMPLE_S", 0.02)
+    monkeypatch.setattr(_rates, "SAMPLE_S", 0.02)
     async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
         await cell.create("/prod")
         tree = running.server.host.replica.tree

@@ -3,12 +3,14 @@
 `_paths`     where a service is registered, and which names are valid
 `_version`   the version of the application
 `_reports`   reports for the dashboard
+`_rates`     the recent rates in those reports, and in those of workers
 """
 
 from __future__ import annotations
 
 from ._paths import SERVICES, new_service_path, service_path
+from ._rates import WINDOW_S, Counts, Rates
 from ._reports import Reports
 from ._version import app_version
 
-__all__ = ["SERVICES", "Reports", "app_version", "new_service_path", "service_path"]
+__all__ = ["SERVICES", "WINDOW_S", "Counts", "Rates", "Reports", "app_version", "new_service_path", "service_path"]

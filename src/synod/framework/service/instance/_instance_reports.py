@@ -7,12 +7,9 @@ confidential, so a report has the readers of the service's list of instances.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import heapq
 import time
-from collections import deque
-from collections.abc import Callable, Sequence
 from typing import Final
 
 from synod.base import INSTANCE_REPORT_PREFIX, NoNode
@@ -25,13 +22,11 @@ from synod.formats.services import (
     ReportRequest,
     RouteCounts,
 )
-from synod.framework.http.registry import Reports
+from synod.framework.http.registry import WINDOW_S, Counts, Rates, Reports
 from synod.framework.shards import ContendedKeys, Ownership, Stalls, is_creation_key
 from synod.wire import PERM_READ
 
 from ._traffic import Traffic
-
-Counts = dict[str, list[float]]
 
 _ALL: Final = "all"
 """Names the counter of the requests that run in this instance, beside those of the routes."""
@@ -41,38 +36,6 @@ PAUSE_S_MIN: Final = 1.0
 
 SCRAPED_PAUSE_S: Final = 5.0
 """Minimum pause while only Prometheus reads the reports: a third of the usual scrape interval."""
-
-SAMPLE_S: Final = 10.0
-"""Pause between two samples of the request counter."""
-
-SAMPLES: Final = 3
-"""Samples that are kept. The rate thus covers 20 to 30 s, which evens out a few requests per second."""
-
-
-class Rates:
-    """The recent rates of counters. They are sampled without viewers too, so that the first report covers a whole window."""
-
-    def __init__(self, counts: Callable[[], Counts]) -> None:
-        self._counts = counts
-        self._loop = asyncio.get_running_loop()
-        self._samples: deque[tuple[float, Counts]] = deque(maxlen=SAMPLES)
-        self._sample()
-
-    def _sample(self) -> None:
-        self._samples.append((self._loop.time(), self._counts()))
-        self._timer = self._loop.call_later(SAMPLE_S, self._sample)
-
-    def per_second(self, name: str, counts: Sequence[float]) -> list[float]:
-        """Return the mean rates of some counters since the oldest sample; none if the counters have not changed."""
-        (then, sample), now = self._samples[0], self._loop.time()
-        before = sample.get(name) or [0] * len(counts)
-        if now <= then or counts == before:
-            return []
-        return [(new - old) and round((new - old) / (now - then), 6) for old, new in zip(before, counts, strict=True)]
-
-    def close(self) -> None:
-        """Stop sampling."""
-        self._timer.cancel()
 
 
 class InstanceReports(Reports):
@@ -149,7 +112,7 @@ class InstanceReports(Reports):
                     name,
                     total,
                     self._rates.per_second(name, total),
-                    self._traffic.recent_causes(name, SAMPLES * SAMPLE_S),
+                    self._traffic.recent_causes(name, WINDOW_S),
                     dropped_writes[name],
                 )
                 for name, total in counts.items()
