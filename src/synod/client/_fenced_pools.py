@@ -19,7 +19,8 @@ T = TypeVar("T")
 _POOL_METHODS: Final = ("apply_async", "map", "map_async", "starmap", "starmap_async", "imap", "imap_unordered")
 """Of the pools of `multiprocessing`. Their `apply` calls `apply_async`."""
 
-_adapted: Final[set[type]] = set()
+_adapted: Final[dict[ContextVar[Any], set[type]]] = {}
+"""The classes that pass each variable on."""
 
 
 def pass_to_pool_jobs(variable: ContextVar[T], of_caller: Callable[[], T]) -> None:
@@ -29,10 +30,11 @@ def pass_to_pool_jobs(variable: ContextVar[T], of_caller: Callable[[], T]) -> No
         from multiprocessing.pool import Pool  # only here: it takes a while to load
 
         kinds[Pool] = _POOL_METHODS
-    for kind in kinds.keys() - _adapted:
+    adapted = _adapted.setdefault(variable, set())
+    for kind in kinds.keys() - adapted:
         for name in kinds[kind]:
             setattr(kind, name, _passing_on(getattr(kind, name), variable, of_caller))
-        _adapted.add(kind)
+        adapted.add(kind)
 
 
 def _passing_on(submit: Callable[..., Any], variable: ContextVar[T], of_caller: Callable[[], T]) -> Callable[..., Any]:

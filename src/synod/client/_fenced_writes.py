@@ -26,6 +26,7 @@ from synod.wire import ERR_NO_NODE, OK, OP_ERROR, VERSION_ANY, Check, Create, De
 from ._acquisition import Held
 from ._error_messages import refused
 from ._fences import BlockFence, fences_around, has_fences
+from ._save_permit import SavePermit, permit_of_caller
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -85,7 +86,9 @@ def for_program(run: _Run) -> Callable[[Method], Method]:
 
 
 def fenced(cell: Cell, start: Start[T]) -> Start[T]:
-    """Return a function like `start`, whose writes depend on the locks that the caller has now."""
+    """Return a function like `start`, whose writes depend on the locks that the caller has now, and on its `SavePermit`."""
+    if (permit := permit_of_caller()) is not None:
+        start = functools.partial(_run_with_permit, permit, start)
     if not has_fences():
         return start
     locks = [
@@ -94,6 +97,11 @@ def fenced(cell: Cell, start: Start[T]) -> Start[T]:
         if fence.lock is not None and (not isinstance(fence, BlockFence) or fence.is_strict)
     ]
     return functools.partial(_run_under, [*dict.fromkeys(locks)], start) if locks else start
+
+
+async def _run_with_permit(permit: SavePermit, start: Start[T]) -> T:
+    await permit.require()
+    return await start()
 
 
 async def _run_under(locks: list[Held], start: Start[T]) -> T:

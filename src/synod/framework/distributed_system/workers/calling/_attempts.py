@@ -7,6 +7,9 @@
     the handler raises an exception                `HandlerFailed`              `HandlerFailed`
     the key stays locked                           a false outcome              a false outcome
 
+By default, a read is idempotent until its handler asks to save (see `SavePermit`). The handler of a nested read asks through the
+handlers that wait for it. A nested write counts as a save.
+
 The request itself may be what crashed its worker. With one repetition, it crashes at most two workers.
 
 `NotApplied` and a false outcome promise that no handler ran. So once an attempt may have run, its error replaces both.
@@ -90,6 +93,7 @@ class Attempts:
         self._lock_wait_s = call.head.lock_wait_s  # what is left of it. Only the waits for the key use it up
         self._claim: Claim | None = None
         self._loss: OutcomeUnknown | None = None  # of an earlier attempt that may have run
+        self._has_saved = False
         self._has_left_a_lock = False
         self._keep_slot_s = 0.0
 
@@ -125,6 +129,8 @@ class Attempts:
     async def _in_turn(self) -> RequestOutcome:
         """Let a write wait for this system's earlier writes to its key."""
         head, parent = self._call.head, self._call.parent
+        if head.is_write and self._call.permit is not None:
+            await self._call.permit.require()
         if head.key is None or not head.is_write:
             return await self._try_workers(None)
         if parent is not None:  # a nested write does not wait here, because an earlier write may need its parent's slot
@@ -170,15 +176,26 @@ class Attempts:
     async def _try(self, claim: Claim) -> RequestOutcome | None:
         """Return the outcome, or None for another attempt."""
         worker, head = claim.worker, self._call.head
+        permit = self._call.permit
+        if permit is not None and not worker.entry.revision:  # 0.11.0 would not ask
+            await permit.require()
+        is_for_sender = permit is not None and not permit.is_granted
+        may_repeat_unsaved = self._call.idempotent is None and self._loss is None
+        asks = worker.entry.revision > 0 and (is_for_sender or may_repeat_unsaved)
         try:
-            claim.send_head(head._replace(lock_wait_s=self._limited_lock_wait_s(), keep_slot_s=self._keep_slot_s))
+            lock_wait_s = self._limited_lock_wait_s()
+            claim.send_head(head._replace(lock_wait_s=lock_wait_s, keep_slot_s=self._keep_slot_s, asks_to_save=asks))
             if head.is_write:
                 frame = await self._wait_for_lock(claim)
                 if frame.kind is Kind.LOCKED:
                     return RequestOutcome(handled=False, reason=frame.reason or self._still_locked())
                 if frame.kind is Kind.FULL:
                     return None
-            return self._outcome_of(await claim.run(self._call.value), worker)
+            return self._outcome_of(await claim.run(self._call.value, self._before_save), worker)
+        except asyncio.CancelledError:
+            if asks and (permit is None or permit.is_granted):
+                claim.allow_saving()  # the handler runs on, and nobody repeats it
+            raise
         except WorkerFailed as failure:
             if not (isinstance(failure, Declined) and failure.is_healthy):
                 self._pool.note_failure(worker, failure)
@@ -188,6 +205,15 @@ class Attempts:
         finally:
             if claim.may_have_started:
                 self._sender.requests[worker.label] += 1
+
+    async def _before_save(self) -> None:
+        """Promise not to repeat the request, and let a handler that has sent it get the same promise."""
+        self._has_saved = True
+        if self._call.permit is not None:
+            try:
+                await self._call.permit.require()
+            except NotApplied as refusal:  # the nested handler has run in part
+                raise OutcomeUnknown(str(refusal)) from None
 
     def _still_locked(self) -> str:
         waited_s = round(self._call.head.lock_wait_s - self._lock_wait_s, 1)
@@ -237,7 +263,10 @@ class Attempts:
 
     def _note_loss(self, loss: OutcomeUnknown, worker: KnownWorker) -> None:
         """Raise the error of an attempt that may have run, unless the request can be repeated."""
-        if not self._call.may_repeat:
+        if self._call.idempotent is False:
+            raise loss from None
+        if self._call.idempotent is None and self._has_saved:
+            loss.add_note("The read was not repeated, because its handler had begun to save.")
             raise loss from None
         if self._loss is not None:
             loss.add_note("This was the second attempt. There is no third, because the request may crash its workers.")

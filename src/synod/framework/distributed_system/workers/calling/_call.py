@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from synod.base import LockLost, UserError, hook
+from synod.client._internal import SavePermit, permit_of_caller
 from synod.framework.distributed_system.locks import Locks, fences_of_caller
 from synod.framework.distributed_system.nodes import check_request
 from synod.framework.distributed_system.requests import FOREVER_S, Request, RequestDeadline, RequestOutcome, fenced_off
@@ -28,7 +29,8 @@ class Call(NamedTuple):
     Attributes:
         timeout: the seconds that the caller waits; None is no limit.
         tries_once: whether the program's timeout is 0. The call then waits for the handler, but not for a slot or a lock.
-        may_repeat: whether the request may run a second time after its worker was lost.
+        idempotent: whether the request may run a second time after its worker was lost. None allows that until it saves.
+        permit: that the sender needs before it saves, and so does the handler on its behalf.
         parent: the run of the handler that sends the request, if a handler does.
     """
 
@@ -36,7 +38,8 @@ class Call(NamedTuple):
     value: list[bytes]
     timeout: float | None
     tries_once: bool
-    may_repeat: bool
+    idempotent: bool | None
+    permit: SavePermit | None
     parent: Invocation | None
 
 
@@ -84,7 +87,8 @@ def prepare_call(
         encode_value(getattr(request, "value", None), "the request's value"),
         timeout=None if deadline.tries_once else deadline.seconds,
         tries_once=deadline.tries_once,
-        may_repeat=not is_write if idempotent is None else idempotent,
+        idempotent=False if is_write and idempotent is None else idempotent,
+        permit=permit_of_caller(),
         parent=parent,
     )
 

@@ -8,7 +8,7 @@ Each step of the protocol in `common._frames` is one method of `Claim`. They are
     `wait_for_response`                   GRANT or FULL. `wait_for_grant` repeats this step until GRANT
     `send_head`          HEAD
     `wait_for_lock`                       READY, LOCKED or FULL. Only a write takes this step
-    `run`                VALUE            RESULT, FAILED or LOCK_LOST
+    `run`                VALUE            RESULT, FAILED or LOCK_LOST. SAVING may come first, and MAY_SAVE responds
 
 `_pool` takes the steps up to GRANT, and `_attempts` takes the others. If no request needs the granted slot, `give_back` ends
 the exchange instead.
@@ -20,7 +20,7 @@ the worker learns that the exchange is canceled.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from synod.framework.distributed_system.workers.common import (
     SILENT_S,
@@ -150,17 +150,27 @@ class Claim:
         """Whether the worker has sent a frame that this claim has not read yet."""
         return self._channel is not None and self._channel.has_frames
 
-    async def run(self, value: list[bytes]) -> Frame:
-        """Send the request's encoded value, which starts the handler. Return the RESULT, FAILED or LOCK_LOST frame."""
+    async def run(self, value: list[bytes], before_save: Callable[[], Awaitable[None]]) -> Frame:
+        """Send the request's encoded value, which starts the handler. Return the RESULT, FAILED or LOCK_LOST frame.
+
+        If the handler asks to save, it may do so when `before_save` has returned.
+        """
         assert self._channel is not None
         # If the connection has already ended, `send` drops the value, so the handler cannot start. The read below then
         # reports why the connection ended.
         self.may_have_started = self._channel.is_open
         self._channel.send(Kind.VALUE, *value)
         # There is no limit on silence, because a healthy handler can block the worker's whole process.
-        frame = await self._read_frame(math.inf)
+        while (frame := await self._read_frame(math.inf)).kind is Kind.SAVING:
+            await before_save()
+            self.allow_saving()
         self._release_connection_for_reuse()
         return frame
+
+    def allow_saving(self) -> None:
+        """Promise a running handler that its request will not be repeated."""
+        if self._channel is not None and self.may_have_started:
+            self._channel.send(Kind.MAY_SAVE)
 
     # -- ending the exchange --------------------------------------------------------------------------
 

@@ -80,6 +80,7 @@ class Channel(asyncio.Protocol):
     Attributes:
         silent_s: the time since this end last sent a frame or received a byte. It advances only in `tick`.
         received_bytes: the total so far, including discarded input. A stopping worker watches it to see that a caller is alive.
+        on_may_save: is called for a MAY_SAVE frame, which arrives while no task reads.
         has_sent_last_frame: whether `send_last` was called. The channel then sends nothing more, and discards all input.
         has_sent_large: whether the latest frame from `send` was large. The peer may then still be downloading that frame, so a
             stopping worker waits longer before it closes the connection.
@@ -93,6 +94,7 @@ class Channel(asyncio.Protocol):
         self.received_bytes = 0
         self.has_sent_large = False
         self.has_sent_last_frame = False
+        self.on_may_save: Callable[[], None] = lambda: None
         self._on_closed = on_closed
         self._loop = asyncio.get_running_loop()
         self._close_reason: str | None = None  # None while the connection is open
@@ -278,7 +280,9 @@ class Channel(asyncio.Protocol):
                 break
 
             kind = _KIND_BY_NUMBER[kind_number]
-            if kind is not Kind.BEAT:  # a heartbeat only resets `silent_s`, which `data_received` has already done
+            if kind is Kind.MAY_SAVE:
+                self.on_may_save()
+            elif kind is not Kind.BEAT:  # a heartbeat only resets `silent_s`, as `data_received` has done
                 self._unread_frames.append(Frame(kind, data[_PREFIX.size : frame_bytes]))
                 self._wake_reader()
             if kind in _KINDS_THAT_END_THE_CONNECTION:

@@ -15,6 +15,8 @@ caller cancels an exchange by closing its connection.
     BEAT       both                   a sign of life, while a write waits for its lock or a large frame arrives
     READY      worker                 only for a write: the worker holds the key's lock and a slot
     VALUE      caller  the value      the handler cannot start before this frame
+    SAVING     worker                 only with `Head.asks_to_save`: the handler waits to make its first save
+    MAY_SAVE   caller                 the request will not be repeated. A caller that gives up sends this unasked
     RESULT     worker  `RESULT_HEAD`  ends the exchange. The handler's result follows the head
     FAILED     worker  `Failure`      ends the exchange: the handler raised an exception
     LOCK_LOST  worker                 ends the connection: the handler has lost its lock, and may still run
@@ -82,6 +84,8 @@ class Kind(IntEnum):
     LOCK_LOST = 13
     LOCKED = 14
     DECLINED = 15
+    SAVING = 16
+    MAY_SAVE = 17
 
 
 class Reason(StrEnum):
@@ -138,6 +142,7 @@ class Head(NamedTuple):
         depth: the number of handlers that wait for this request.
         trace: the headers that continue the caller's OpenTelemetry trace.
         ancestors: the handlers that wait for this request, the innermost first.
+        asks_to_save: whether the handler needs MAY_SAVE before it saves.
     """
 
     type: str
@@ -150,6 +155,7 @@ class Head(NamedTuple):
     depth: int
     trace: dict[str, str]
     ancestors: Sequence[Ancestor] = ()
+    asks_to_save: bool = False
 
     @property
     def is_write(self) -> bool:

@@ -18,6 +18,7 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from synod.base import hook
+from synod.client._internal import SavePermit
 from synod.framework.distributed_system.locks import FencingBlock, HeldLock, Locks, lock_of_caller, this_owner
 from synod.framework.distributed_system.nodes import token_set
 from synod.framework.distributed_system.requests import Request
@@ -39,6 +40,7 @@ class Invocation:
         lock: of a write, once the worker has acquired it.
         loan: the handler's slot. The worker lends it to one nested request at a time, until that request's handler ends.
         operation: the name of the handler; None for a single function.
+        permit: None unless the handler must ask its caller before it saves.
         is_abandoned: whether the result can no longer reach the caller. It never becomes false again.
     """
 
@@ -51,6 +53,7 @@ class Invocation:
         self.id = b"%d" % number
         self.operation = operation
         self.loan = Slots(1)
+        self.permit: SavePermit | None = None
         self.is_over = self.is_abandoned = False
         self._borrowing: dict[str | None, Slots] = {}
         self._start_token = threading.Lock()
@@ -86,8 +89,10 @@ class Invocation:
             self.lock.revoke()
 
     def note_caller_left(self) -> None:
-        """Let the handler see that nobody waits for its result."""
+        """Let the handler see that nobody waits for its result. A caller that has not allowed saving may repeat the request."""
         self.is_abandoned = True
+        if self.permit is not None:
+            self.permit.decide(is_granted=False)
 
     def request(self, value: memoryview) -> Request:
         """Return the handler's first argument."""
@@ -105,6 +110,8 @@ class Invocation:
             self.lock.access.hand_over(this_owner())
             fences.append(self.lock)
         _current.set(self)
+        if self.permit is not None:
+            self.permit.enter()
         blocks = [FencingBlock(lock, self.locks, is_strict=True) for lock in fences]
         try:
             with token_set(self.token), self._span():

@@ -45,6 +45,7 @@ class Connection:
     def __init__(self, worker: Shared, on_change: Callable[[Connection], None]) -> None:
         self._worker, self._on_change = worker, on_change
         self.channel = Channel(self._note_closed, _HELLO_BYTES_MAX)
+        self.channel.on_may_save = self._note_may_save
         self._exchange: Exchange | None = None
         serving = asyncio.get_running_loop().create_task(self._serve(), context=Context())
         self._task = reported("a worker's connection", serving)
@@ -85,6 +86,10 @@ class Connection:
             self._exchange.abandon()  # right now, because the system may release all locks before the task runs again
         self.channel.close_without_reset()
         self._task.cancel()
+
+    def _note_may_save(self) -> None:
+        if self._exchange is not None:
+            self._exchange.allow_saving()
 
     def _note_closed(self, _: Channel) -> None:
         if self._exchange is None:

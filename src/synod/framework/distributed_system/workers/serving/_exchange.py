@@ -12,6 +12,7 @@ import math
 from typing import Final
 
 from synod.base import UserError
+from synod.client._internal import SavePermit
 from synod.framework.distributed_system.direct_writes import Verdict
 from synod.framework.distributed_system.locks import HeldLock, Refusal
 from synod.framework.distributed_system.workers.common import (
@@ -82,6 +83,7 @@ class Exchange:
         self._phase = Phase.QUEUED
         self._run: Invocation | None = None
         self._slot_wait: asyncio.Timeout | None = None  # of a write that has its lock
+        self._may_save = False
         self._hung_at = math.inf
 
     def _slots_to_borrow(self, claim: Frame) -> tuple[Slots, Slots]:
@@ -130,6 +132,15 @@ class Exchange:
         if self._phase is Phase.RUNNING and self._run is not None:
             self._run.abandon()
 
+    def allow_saving(self) -> None:
+        """Note that the caller will not repeat the request. Its promise can arrive together with the head."""
+        self._may_save = True
+        if self._run is not None and self._run.permit is not None:
+            self._run.permit.decide(is_granted=True)
+
+    def _ask_to_save(self) -> None:
+        self._channel.send(Kind.SAVING)
+
     def _free_slot(self) -> None:
         """Give the slot back. A nested request that has timed out may still be using it, and is waited for."""
         if self._run is None or not self._run.is_over or self._run.loan.take_if_free():
@@ -151,6 +162,9 @@ class Exchange:
         elif self._loop.time() >= self._hung_at:
             self._hung_at = math.inf
             self._report_hung_write(run)
+        has_session = self._caller_hash in self._worker.registry.directory.caller_hashes
+        if run.permit is not None and run.permit.is_awaited and not has_session:
+            run.permit.decide(is_granted=False)  # a frozen caller keeps the slot only as long as its session
 
     # -- the steps ------------------------------------------------------------------------------------
 
@@ -281,6 +295,8 @@ class Exchange:
         worker = self._worker
         if run.has_lost_lock():  # the process was paused
             raise Decline(Reason.TRY_AGAIN)
+        if run.head.asks_to_save and not self._may_save:
+            run.permit = SavePermit(self._ask_to_save)
         worker.on_start(run.head)
         handling = self._start_handler(run, value)
         self.on(Event.HANDLER_STARTED)
@@ -295,6 +311,8 @@ class Exchange:
         finally:
             del worker.runs[run.id]
             run.is_over = True
+            if run.permit is not None:  # a task that outlives its handler writes like any other caller
+                run.permit.decide(is_granted=True)
         worker.handled += 1
         if run.has_lost_lock():
             ending = Ending(Kind.LOCK_LOST, [])
