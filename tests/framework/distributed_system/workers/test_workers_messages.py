@@ -236,7 +236,7 @@ def test_a_worker_publishes_its_load():
         assert isinstance(await result_of(caller.process_request(work("read", "k", "no number"))), synod.HandlerFailed)
         running = asyncio.create_task(caller.process_request(work("read", "k", 10)))
         async with synod.Cache(caller.cell, REGISTRY.loads) as loads:
-            await loads.wait_until(lambda view: list(view.values()) == [WorkerLoad(1, 2, 1).encode()])
+            await loads.wait_until(lambda view: [WorkerLoad.decode(one)[:3] for one in view.values()] == [(1, 2, 1)])
         assert [(node.running, node.concurrency) for node in await caller.nodes] == [(1, 3)]
         assert await running
 

@@ -35,7 +35,7 @@ class Workers:
         self._registry.on_change = self._pools.refresh
         is_alone = not backend.has_other_processes or backend.cell.is_in_process  # so no worker is starting elsewhere
         self._knows_all_operations = is_alone and options.handlers is not None and bool(options.handlers.operations)
-        self.own = OwnWorkers(self._registry, backend, options.handlers)
+        self.own = OwnWorkers(self._registry, backend, options.handlers, options.version)
 
     async def open(self, closing: contextlib.AsyncExitStack) -> None:
         """Find the workers."""

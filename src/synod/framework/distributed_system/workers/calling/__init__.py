@@ -7,7 +7,7 @@ A request passes these modules in this order:
     `_key_line`      a write waits for this caller's earlier writes to the key
     `_pools`         has a pool for each operation
     `_pool`          finds a free slot, or lets the request wait for one
-    `_outage`        how long requests wait if no worker responds. `_reachability` tells the operator
+    `_outage`        how long requests wait if no worker responds. `_reachability` tells the operator, also of `_missing` ones
     `_roster`        the policy, over a `_known_worker` with its connections for each entry of the registry
     `_claim`         the caller's end of one exchange
 """

@@ -155,10 +155,11 @@ class Attempts:
 
     async def _try_workers(self, key_line: KeyLine | None) -> RequestOutcome:
         """Try workers until one gives a final response."""
-        call, has_waited = self._call, False
+        call, has_waited, missing = self._call, False, self._sender.pools.missing
         patience = None if call.tries_once else self._patience
         while True:
             pool = self._pool = self._sender.pools.by_operation.get(call.head.path, self._pool)
+            missing.waiting[self] = call.head.path
             try:
                 self._claim = await pool.claim(self._key, patience, call.parent, is_first=has_waited)
             except Rerouted:
@@ -167,6 +168,10 @@ class Attempts:
                 if self._sender.pools.by_operation.get(call.head.path, pool) is not pool:
                     continue
                 raise NoEndpoint(f"the request was not applied, because {pool.obstacle(call.head.path)}") from None
+            finally:
+                del missing.waiting[self]
+                if self._claim is None:
+                    missing.note_request(call.head.path)
             with contextlib.closing(self._claim), key_line.at_worker() if key_line else contextlib.nullcontext():
                 outcome = await self._try(self._claim)
             if outcome is not None:

@@ -18,6 +18,7 @@ from synod.framework.distributed_system.backends import SystemOptions
 from synod.framework.distributed_system.workers.common import TICK_S, Registry
 
 from ._known_worker import KnownWorker
+from ._missing import MissingWorkers
 from ._pool import Pool
 from ._reachability import Reachability
 from ._roster import Roster
@@ -32,6 +33,7 @@ class Pools:
         default: for a path that is not in `by_operation`.
         by_operation: a pool stays when its last worker has left, so that its requests can wait for a restart.
         everyone: all workers, for `system.nodes`. It sends no requests.
+        missing: what the requests do not find, for the operator.
     """
 
     def __init__(self, registry: Registry, options: SystemOptions) -> None:
@@ -39,7 +41,8 @@ class Pools:
         self.default = self._new_pool(None)
         self.by_operation: dict[str | None, Pool] = {}  # replaced and never modified, so that any thread may read it
         self.everyone = Roster(registry, options, None, lambda _: True)
-        self._reachability = Reachability(registry)
+        self.missing = MissingWorkers(registry)
+        self._reachability = Reachability(registry, self.missing)
         self._handlers_in_last_warning: list[str] = []
         self._is_closed = False
         self._loops = [

@@ -1,4 +1,4 @@
-"""Tells the operator about workers that are running, but that this caller cannot reach, as behind a firewall."""
+"""Tells the operator about running workers that this caller cannot reach, as behind a firewall, and about missing ones."""
 
 from __future__ import annotations
 
@@ -9,12 +9,15 @@ import os
 import socket
 from collections.abc import Collection
 
+from synod.base import NoAuth, SynodError
 from synod.client._internal import is_simulated
 from synod.formats.state import UnreachableWorkers
 from synod.framework.distributed_system.workers.common import Registry, RegistryNode
+from synod.framework.http.peers import NotSent
 from synod.framework.key_locks import TRY_S
 
 from ._known_worker import NETWORK_ADVICE, KnownWorker
+from ._missing import MissingWorkers
 
 _log = logging.getLogger("synod.service")
 
@@ -22,15 +25,32 @@ _log = logging.getLogger("synod.service")
 class Reachability:
     """The report of one caller."""
 
-    def __init__(self, registry: Registry) -> None:
-        self._registry, self._cell = registry, registry.cell
+    def __init__(self, registry: Registry, missing: MissingWorkers) -> None:
+        self._registry, self._cell, self._missing = registry, registry.cell, missing
+        self._caller = "simulated" if is_simulated() else f"{socket.gethostname()}/{os.getpid()}"
+        self._published = self._empty = UnreachableWorkers(self._caller, {})
         self._reported_failures: dict[str, str] = {}  # by the names of the unreachable workers
-        self._report_node: RegistryNode | None = None  # the ephemeral znode that publishes those failures
+        self._report_node: RegistryNode | None = None  # the ephemeral znode that has `_published`
 
     async def report(self, workers: Collection[KnownWorker]) -> None:
-        """Log each worker that has become unreachable, and publish the current list for `synod doctor`."""
+        """Publish the unreachable and the missing workers for `synod doctor`. Call this about once a second."""
+        finds_no_worker, operations = self._missing.update()
         if self._cell.state != "connected":  # the copy of the registry may be outdated, and still list dead workers
             return
+        self._reported_failures = self._failures(workers)
+        report = UnreachableWorkers(self._caller, self._reported_failures, finds_no_worker, operations)
+        if report == self._published:
+            return
+        try:
+            await (self._delete_report() if report == self._empty else self._publish(report))
+        except NoAuth:
+            pass  # this client may not call the workers either
+        except SynodError, NotSent:
+            return  # the next call tries again
+        self._published = report
+
+    def _failures(self, workers: Collection[KnownWorker]) -> dict[str, str]:
+        """Return why each unreachable worker fails, and log those that are new."""
         failures: dict[str, str] = {}
         for worker in workers:
             if worker.name in failures or not _is_alive_but_unreachable(worker):
@@ -41,18 +61,22 @@ class Reachability:
             else:
                 _log.warning("the worker %s, so it gets no requests. %s", worker.describe_failure(), NETWORK_ADVICE)
                 failures[worker.name] = worker.failure
-        if failures == self._reported_failures:
-            return
-        self._reported_failures = failures
-        await self._delete_report()
-        if failures:
-            self._publish_report(failures)
+        return failures
 
-    def _publish_report(self, failures: dict[str, str]) -> None:
-        """Create the report's znode in the background, under a random name."""
-        caller = "simulated" if is_simulated() else f"{socket.gethostname()}/{os.getpid()}"
-        data = UnreachableWorkers(caller, failures).encode()
-        self._report_node = RegistryNode(self._registry, self._registry.paths.unreachable, self._cell.draw_name(), data)
+    async def _publish(self, report: UnreachableWorkers) -> None:
+        """Change the report's znode in the background, or create it under a random name.
+
+        Raises:
+            SynodError: the znode was not started.
+            NotSent: likewise.
+        """
+        if self._report_node is not None:
+            self._report_node.change(report.encode())
+            return
+        directory = self._registry.paths.unreachable
+        await self._registry.create(directory)
+        await self._registry.prove_write_access()
+        self._report_node = RegistryNode(self._registry, directory, self._cell.draw_name(), report.encode())
         self._report_node.start()
 
     async def _delete_report(self) -> None:

@@ -49,11 +49,14 @@ class Registry:
         fault = "its `path` names no operation" if path is None else f"no worker has the operation {path!r:.200}"
         return f"{fault}. The workers of the namespace {self.namespace!r} have: {', '.join(self.operations())}."
 
-    async def create(self) -> None:
-        """Create the persistent znodes. They get the namespace's ACL, because a new znode inherits none."""
+    async def create(self, directory: str | None = None) -> None:
+        """Create one directory, or else all of them. They get the namespace's ACL, because a new znode inherits none.
+
+        A caller creates only the directory of its report, because that of the entries marks a namespace with workers.
+        """
         await self.cell.ensure_path(self._root)
         self.acl, _ = await self.cell.get_acl(self._root)
-        for path in (self.paths.entries, self.paths.loads, self.paths.unreachable):
+        for path in [directory] if directory else [self.paths.entries, self.paths.loads, self.paths.unreachable]:
             await self.cell.ensure_path(path, acl=self.acl)
 
     async def prove_write_access(self) -> str:
@@ -86,7 +89,7 @@ class RegistryNode(InstanceEntry):
 
     def __init__(self, registry: Registry, directory: str, name: str, data: bytes) -> None:
         super().__init__(registry.cell, directory, name, data, acl=registry.acl)
-        self._registry, self._znode = registry, waiting.child_of(directory, name)
+        self._registry, self._directory, self._znode = registry, directory, waiting.child_of(directory, name)
 
     async def reconcile(self) -> bool:
         """Write the znode, and watch it. A service's entry has no watch until it is read for the second time."""
@@ -101,6 +104,6 @@ class RegistryNode(InstanceEntry):
             await super().recover(error)
             return
         try:
-            await self._registry.create()
+            await self._registry.create(self._directory)
         except SynodError as failure:
             await waiting.backoff(self._registry.cell, failure)

@@ -13,6 +13,7 @@ from typing import Final
 
 from synod.base import UserError
 from synod.client._internal import SavePermit
+from synod.formats.services import BUSY, ERROR, OK
 from synod.framework.distributed_system.direct_writes import Verdict
 from synod.framework.distributed_system.locks import HeldLock, Refusal
 from synod.framework.distributed_system.workers.common import (
@@ -189,7 +190,8 @@ class Exchange:
             channel.send(Kind.FULL)
             await self._slots.take(is_first=self.is_nested and self._slots is self._claimed_slots)
         self.on(Event.GOT_SLOT)
-        worker.require_serving(self._loop.time(), is_nested=self.is_nested)
+        granted_at = self._loop.time()
+        worker.require_serving(granted_at, is_nested=self.is_nested)
         channel.send(Kind.GRANT)
         frame = await channel.read(SILENT_S)
         if frame.kind is Kind.UNUSED:
@@ -210,12 +212,13 @@ class Exchange:
         )
         if head.is_write:
             if (refusal := await self._lock(run)) is not None:
+                worker.statistics.count(operation, BUSY, self._loop.time() - granted_at)
                 return Ending(Kind.LOCKED, [refusal.encode(errors="replace")])
             channel.send(Kind.READY)
         frame = await channel.read(SILENT_S)
         if frame.kind is not Kind.VALUE:
             raise Decline("expected a value")
-        return await self._run_handler(run, frame.payload)
+        return await self._run_handler(run, frame.payload, granted_at)
 
     async def _require_writer(self) -> None:
         """Check each claim, because a caller's proof ends with its session."""
@@ -290,10 +293,10 @@ class Exchange:
         if not isinstance(owner, Invocation):  # that is only another write, and not a handler in a slot
             self.on(Event.HANDLER_WAITS_FOR_KEY)
 
-    async def _run_handler(self, run: Invocation, value: memoryview) -> Ending:
-        """Run the handler to its end, even if the caller leaves."""
-        worker = self._worker
-        if run.has_lost_lock():  # the process was paused
+    async def _run_handler(self, run: Invocation, value: memoryview, granted_at: float) -> Ending:
+        """Run the handler to its end, even if the caller leaves, and count the request."""
+        worker, has_lock = self._worker, run.lock is not None
+        if has_lock and run.has_lost_lock():  # the process was paused
             raise Decline(Reason.TRY_AGAIN)
         if run.head.asks_to_save and not self._may_save:
             run.permit = SavePermit(self._ask_to_save)
@@ -313,17 +316,17 @@ class Exchange:
             run.is_over = True
             if run.permit is not None:  # a task that outlives its handler writes like any other caller
                 run.permit.decide(is_granted=True)
-        worker.handled += 1
-        if run.has_lost_lock():
-            ending = Ending(Kind.LOCK_LOST, [])
+        ended = self._loop.time()
+        if has_lock and run.has_lost_lock():
+            worker.statistics.count(run.operation, ERROR, ended - granted_at, "LockLost")
+            return Ending(Kind.LOCK_LOST, [])
         if ending.kind is Kind.RESULT:
-            return Ending(Kind.RESULT, [RESULT_HEAD.pack(run.token or 0, self._loop.time() - began), *ending.parts])
-        worker.failed += 1
-        if ending.kind is Kind.FAILED:
-            level = logging.INFO if self._channel.is_open else logging.WARNING  # without a caller, nobody else is told
-            _log.log(
-                level, "the handler for %r has failed:\n%s", run.head.key, Failure.decode(ending.parts[0]).traceback
-            )
+            worker.statistics.count(run.operation, OK, ended - granted_at)
+            return Ending(Kind.RESULT, [RESULT_HEAD.pack(run.token or 0, ended - began), *ending.parts])
+        failure = Failure.decode(ending.parts[0])
+        worker.statistics.count(run.operation, ERROR, ended - granted_at, failure.type_names[0])
+        level = logging.INFO if self._channel.is_open else logging.WARNING  # without a caller, nobody else is told
+        _log.log(level, "the handler for %r has failed:\n%s", run.head.key, failure.traceback)
         return ending
 
     def _start_handler(self, run: Invocation, value: memoryview) -> asyncio.Future[Ending]:

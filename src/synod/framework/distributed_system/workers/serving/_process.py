@@ -36,9 +36,10 @@ _NOTICE_S: Final = 5.0
 class OwnWorkers:
     """Its coroutines run on the system's event loop. Any thread may call its other methods."""
 
-    def __init__(self, registry: Registry, backend: Backend, handlers: Handlers | None) -> None:
+    def __init__(self, registry: Registry, backend: Backend, handlers: Handlers | None, version: str) -> None:
         self._registry, self._backend, self._handlers = registry, backend, handlers
         self._cell, self._locks = registry.cell, backend.usable_locks()
+        self._version = version
         self._suffix = "@" + self._cell.draw_name()[:16]
         self._runners: dict[str | None, HandlerRunner] = {}
         self._lock_timeout = 0.0
@@ -108,6 +109,7 @@ class OwnWorkers:
             self._handlers,
             self._runners,
             name=key_name(label) + self._suffix,
+            version=self._version,
             lock_timeout=self._lock_timeout,
             on_start=partial(self._trace, label),
         )

@@ -7,11 +7,11 @@ import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from synod.formats.state import WorkerLoad
 from synod.framework.distributed_system.locks import Locks
 from synod.framework.distributed_system.workers.common import Head, Invocation, Reason, Registry, Slots
 
 from ._runner import HandlerRunner
+from ._statistics import Statistics
 
 
 class Decline(Exception):
@@ -44,17 +44,11 @@ class Shared:
     own_slots: dict[str | None, Slots]
     lock_timeout_s: float
     on_start: Callable[[Head], None]
+    statistics: Statistics
     is_draining: bool = False
     has_no_thread_until: float = -math.inf
     runs: dict[bytes, Invocation] = field(default_factory=dict)
     numbers: Iterator[int] = field(default_factory=itertools.count)
-    handled: int = 0
-    failed: int = 0
-
-    @property
-    def load(self) -> WorkerLoad:
-        """What the worker tells operators."""
-        return WorkerLoad(len(self.runs), self.handled, self.failed)
 
     def require_serving(self, now: float, *, is_nested: bool) -> None:
         """Raise `Decline` unless the worker takes a request. `is_nested` says that one of its own handlers waits for it."""

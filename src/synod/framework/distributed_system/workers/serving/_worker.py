@@ -37,6 +37,7 @@ from synod.runtime.version import __version__
 from ._connection import Connection
 from ._runner import HandlerRunner
 from ._shared import Shared
+from ._statistics import Statistics
 
 _LOAD_REPORT_INTERVAL_S: Final = 2.0
 """How often a worker publishes its load for operators. Each changed report costs the cell a write."""
@@ -55,6 +56,7 @@ class Worker:
         handlers: what the worker runs, and how many handlers can run at once.
         runners: call those functions, and have the same keys.
         name: the name of the worker's znodes in the registry.
+        version: of the application.
         lock_timeout: the system's time limit for acquiring a lock, in seconds.
         on_start: is called just before a handler starts, with the request's head (the request without its value).
 
@@ -70,6 +72,7 @@ class Worker:
         runners: dict[str | None, HandlerRunner],
         *,
         name: str,
+        version: str,
         lock_timeout: float,
         on_start: Callable[[Head], None],
     ) -> None:
@@ -85,8 +88,10 @@ class Worker:
             operations=handlers.operations,
             shares_slots=not handlers.own_slots,
             revision=REVISION,
+            version=version,
         )
         self._registry, self._cell = registry, registry.cell
+        self._statistics = Statistics([*handlers.operations], handlers.name)
         self._shared = Shared(  # the state that all connections of this worker use
             name=name,
             label=worker_label(name),
@@ -98,12 +103,14 @@ class Worker:
             own_slots={operation: Slots(count) for operation, count in handlers.own_slots.items()},
             lock_timeout_s=lock_timeout,
             on_start=on_start,
+            statistics=self._statistics,
         )
         self._connections: dict[Connection, None] = {}  # used as an ordered set
         self._connection_changed = asyncio.Event()
         self._listeners: list[asyncio.Server] = []
         self._entry_node: RegistryNode | None = None
         self._cleanup = contextlib.AsyncExitStack()  # `close` runs these callbacks, the last one first
+        self._cleanup.callback(self._statistics.close)
 
     @property
     def running(self) -> int:
@@ -129,7 +136,7 @@ class Worker:
         self.entry = self.entry._replace(address=port.peer.address, certificate=port.peer.certificate or "")
         self._entry_node = self._register(self._registry.paths.entries, self.entry.encode())
         if reports_load:
-            load_node = self._register(self._registry.paths.loads, self._shared.load.encode())
+            load_node = self._register(self._registry.paths.loads, self._statistics.report(self.running).encode())
             self._start_loop("the report of a worker's load", lambda: self._report_load_forever(load_node))
         self._start_loop("the timer of a worker", self._tick_forever)
         self._cleanup.push_async_callback(port.close, drain_s=0)
@@ -164,12 +171,12 @@ class Worker:
     async def _report_load_forever(self, node: RegistryNode) -> None:
         while True:
             await asyncio.sleep(_LOAD_REPORT_INTERVAL_S)
-            node.change(self._shared.load.encode())
+            node.change(self._statistics.report(self.running).encode())
 
     async def _serve_http(self, _scope: Scope, _receive: Receive, send: Send) -> None:
         """Respond to any HTTP request with the worker's load. This ASGI application exists only for `system.nodes`."""
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-type", b"application/json")]})
-        await send({"type": "http.response.body", "body": self._shared.load.encode()})
+        await send({"type": "http.response.body", "body": self._statistics.load(self.running).encode()})
 
     def _accept(self) -> asyncio.Protocol:
         """Start serving a caller's connection, and return the protocol object that receives its bytes."""
