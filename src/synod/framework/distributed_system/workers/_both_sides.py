@@ -13,7 +13,7 @@ from synod.framework.distributed_system.backends import Backend, SystemOptions
 from synod.framework.distributed_system.nodes import Node, NodeTable, WorkerNode
 from synod.framework.distributed_system.requests import RequestDeadline, RequestOutcome
 
-from .calling import Call, KnownWorker, Pools, Sender, prepare_call
+from .calling import Call, KnownWorker, Pools, Sender, prepare_call, typed_outcome
 from .common import Registry
 from .serving import OwnWorkers
 
@@ -52,11 +52,17 @@ class Workers:
         return hook.sink.client_span("process_request", {"namespace": self._registry.namespace})
 
     def prepare(
-        self, request: object, deadline: RequestDeadline, lock_wait_s: float, *, idempotent: bool | None
+        self,
+        request: object,
+        deadline: RequestDeadline,
+        lock_wait_s: float,
+        *,
+        idempotent: bool | None,
+        returns: object,
     ) -> Call | RequestOutcome:
         """Check and encode a request in its caller's own thread or task. See `prepare_call`."""
         self._backend.check_majority()
-        return prepare_call(request, self._locks, deadline, lock_wait_s, idempotent=idempotent)
+        return prepare_call(request, self._locks, deadline, lock_wait_s, idempotent=idempotent, returns=returns)
 
     async def send(self, call: Call | RequestOutcome) -> RequestOutcome:
         """Send what `prepare` has returned."""
@@ -67,6 +73,10 @@ class Workers:
         if self._knows_all_operations:
             await self._pools.require_known(call.head.path)
         return await self._sender.send(call)
+
+    def typed_outcome(self, request: object, call: Call | RequestOutcome, outcome: RequestOutcome) -> RequestOutcome:
+        """Finish a request that has `returns`, in its caller's own thread or task. See `typed_outcome`."""
+        return typed_outcome(getattr(request, "key", ""), call, outcome)
 
     # -- `system.nodes` -------------------------------------------------------------------------------
 

@@ -18,5 +18,6 @@ from ._attempts import Sender
 from ._call import Call, prepare_call
 from ._known_worker import KnownWorker
 from ._pools import Pools
+from ._typed_outcome import typed_outcome
 
-__all__ = ["Call", "KnownWorker", "Pools", "Sender", "prepare_call"]
+__all__ = ["Call", "KnownWorker", "Pools", "Sender", "prepare_call", "typed_outcome"]

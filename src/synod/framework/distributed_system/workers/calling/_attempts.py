@@ -24,7 +24,7 @@ import weakref
 from collections import Counter
 from typing import Final
 
-from synod.base import LockLost, NotApplied, OperationTimeout, OutcomeUnknown
+from synod.base import LockLost, NotApplied, OperationTimeout, OutcomeUnknown, UserError
 from synod.framework.balance import NoEndpoint, Outcome
 from synod.framework.distributed_system.nodes import HandlerFailed, NodeLost
 from synod.framework.distributed_system.requests import RequestOutcome
@@ -181,6 +181,10 @@ class Attempts:
     async def _try(self, claim: Claim) -> RequestOutcome | None:
         """Return the outcome, or None for another attempt."""
         worker, head = claim.worker, self._call.head
+        if head.not_plain and not worker.entry.revision:  # that worker would pass the value's form to its handler
+            raise UserError(
+                f"{head.not_plain} For other types, upgrade synod on the worker {worker.label}. The request was not applied."
+            )
         permit = self._call.permit
         if permit is not None and not worker.entry.revision:  # 0.11.0 would not ask
             await permit.require()
@@ -252,10 +256,13 @@ class Attempts:
         if last.kind is Kind.RESULT:
             token, duration_s = RESULT_HEAD.unpack_from(last.payload)
             worker.durations_s.append(duration_s)
-            value = decode_value(last.payload[RESULT_HEAD.size :])
+            payload = last.payload[RESULT_HEAD.size :]
+            value = decode_value(payload) if self._call.returns is None else payload
             return RequestOutcome(handled=True, value=value, node=worker.label, fencing_token=token or None)
         if last.kind is Kind.FAILED:
             failure = Failure.decode(last.payload)
+            if failure.is_refusal:
+                raise UserError(failure.message)
             raise HandlerFailed(worker.label, tuple(failure.type_names), failure.message, failure.traceback)
         assert last.kind is Kind.LOCK_LOST
         lost = LockLost(

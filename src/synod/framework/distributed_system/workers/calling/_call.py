@@ -8,10 +8,20 @@ from typing import Final, NamedTuple
 
 from synod.base import LockLost, UserError, hook
 from synod.client._internal import SavePermit, permit_of_caller
+from synod.framework.conversion import MessageType
 from synod.framework.distributed_system.locks import Locks, fences_of_caller
 from synod.framework.distributed_system.nodes import check_request
+from synod.framework.distributed_system.replicas import NO_VALUE
 from synod.framework.distributed_system.requests import FOREVER_S, Request, RequestDeadline, RequestOutcome, fenced_off
-from synod.framework.distributed_system.workers.common import Head, Invocation, current_invocation, encode_value
+from synod.framework.distributed_system.workers.common import (
+    Head,
+    Invocation,
+    NotPlain,
+    current_invocation,
+    encode_converted,
+    encode_value,
+    result_type,
+)
 from synod.framework.key_locks import Key, key_bytes
 
 _DEPTH_MAX: Final = 32
@@ -32,6 +42,7 @@ class Call(NamedTuple):
         idempotent: whether the request may run a second time after its worker was lost. None allows that until it saves.
         permit: that the sender needs before it saves, and so does the handler on its behalf.
         parent: the run of the handler that sends the request, if a handler does.
+        returns: the type of the result. With it, the outcome has the result's payload, for `typed_outcome`.
     """
 
     head: Head
@@ -41,10 +52,17 @@ class Call(NamedTuple):
     idempotent: bool | None
     permit: SavePermit | None
     parent: Invocation | None
+    returns: MessageType | None
 
 
 def prepare_call(
-    request: object, locks: Locks, deadline: RequestDeadline, lock_wait_s: float, *, idempotent: bool | None
+    request: object,
+    locks: Locks,
+    deadline: RequestDeadline,
+    lock_wait_s: float,
+    *,
+    idempotent: bool | None,
+    returns: object,
 ) -> Call | RequestOutcome:
     """Return the call, or the false outcome of a write whose caller has lost a lock.
 
@@ -56,6 +74,7 @@ def prepare_call(
     method, path = _checked_fields(request, key)
     if not isinstance(idempotent, bool | None):
         raise UserError(f"idempotent must be True, False or None, got {idempotent!r}")
+    kind = None if returns is NO_VALUE else result_type(returns)
     fences = fences_of_caller(locks, [key])
     try:
         held = fences.for_handler(locks)
@@ -70,6 +89,11 @@ def prepare_call(
     if depth > _DEPTH_MAX:
         raise UserError(f"requests may be nested {_DEPTH_MAX} handlers deep. This request was not applied.")
     trace = {} if hook.sink is None else dict(hook.sink.trace_headers())
+    value, not_plain = getattr(request, "value", None), ""
+    try:
+        payload = encode_value(value, "the request's value")
+    except NotPlain as error:
+        payload, not_plain = encode_converted(value, error), str(error)
     head = Head(
         type="write" if is_write else "read",
         key=key,
@@ -80,16 +104,18 @@ def prepare_call(
         fences=held,
         depth=depth,
         trace=trace,
+        not_plain=not_plain,
         ancestors=() if parent is None else parent.lineage(),
     )
     return Call(
         head,
-        encode_value(getattr(request, "value", None), "the request's value"),
+        payload,
         timeout=None if deadline.tries_once else deadline.seconds,
         tries_once=deadline.tries_once,
         idempotent=False if is_write and idempotent is None else idempotent,
         permit=permit_of_caller(),
         parent=parent,
+        returns=kind,
     )
 
 

@@ -6,7 +6,8 @@ Start with the first two:
     `_decisions`   what a worker does in each phase of an exchange, and the rules against deadlock
     `_channel`     a connection that carries frames
     `_values`      the encoding of a request's value, and of a result
-    `_lines`       who is served next, also under overload
+    `_types`       the conversion of other values, by a handler's annotations or by `returns=`
+`_lines`       who is served next, also under overload
     `_registry`    the znodes by which callers and operators find the workers
     `_invocation`  a running handler, which is also the caller of its nested requests
 """
@@ -31,7 +32,8 @@ from ._frames import (
 from ._invocation import Invocation, current_invocation
 from ._lines import DURATIONS_KEPT, UNLIMITED, Line, Patience, Slots
 from ._registry import Registry, RegistryNode
-from ._values import decode_value, encode_value
+from ._types import HandlerTypes, Refused, decode_typed, encode_converted, result_type
+from ._values import NotPlain, decode_value, encode_value
 
 __all__ = [
     "DURATIONS_KEPT",
@@ -51,22 +53,28 @@ __all__ = [
     "Event",
     "Failure",
     "Frame",
+    "HandlerTypes",
     "Head",
     "Hello",
     "Invocation",
     "Kind",
     "Line",
+    "NotPlain",
     "Patience",
     "Phase",
     "Reason",
+    "Refused",
     "Registry",
     "RegistryNode",
     "Silent",
     "Slots",
     "current_invocation",
+    "decode_typed",
     "decode_value",
+    "encode_converted",
     "encode_value",
     "keep_slot_s",
     "may_move",
+    "result_type",
     "slot_wait_s",
 ]

@@ -18,7 +18,7 @@ caller cancels an exchange by closing its connection.
     SAVING     worker                 only with `Head.asks_to_save`: the handler waits to make its first save
     MAY_SAVE   caller                 the request will not be repeated. A caller that gives up sends this unasked
     RESULT     worker  `RESULT_HEAD`  ends the exchange. The handler's result follows the head
-    FAILED     worker  `Failure`      ends the exchange: the handler raised an exception
+    FAILED     worker  `Failure`      ends the exchange: the handler raised an exception, or the value was refused
     LOCK_LOST  worker                 ends the connection: the handler has lost its lock, and may still run
     LOCKED     worker  a reason       ends the exchange: the lock was not acquired in time
     DECLINED   worker  a reason       ends the connection: the handler did not start, and will not
@@ -141,6 +141,7 @@ class Head(NamedTuple):
         fences: the key and the znode of each lock that the caller depends on. They fence the handler's writes too.
         depth: the number of handlers that wait for this request.
         trace: the headers that continue the caller's OpenTelemetry trace.
+        not_plain: why the value was converted, which only a typed handler can undo. It is empty for plain data.
         ancestors: the handlers that wait for this request, the innermost first.
         asks_to_save: whether the handler needs MAY_SAVE before it saves.
     """
@@ -154,6 +155,7 @@ class Head(NamedTuple):
     fences: list[tuple[Key, str]]
     depth: int
     trace: dict[str, str]
+    not_plain: str = ""
     ancestors: Sequence[Ancestor] = ()
     asks_to_save: bool = False
 
@@ -180,11 +182,15 @@ class Head(NamedTuple):
 
 
 class Failure(NamedTuple):
-    """An exception of a handler, as text. `type_names` has the name of its class, and then those of the base classes."""
+    """An exception of a handler, as text. `type_names` has the name of its class, and then those of the base classes.
+
+    With `is_refusal`, the request's value did not fit, and the handler was not called.
+    """
 
     type_names: list[str]
     message: str
     traceback: str
+    is_refusal: bool = False
 
     def encode(self) -> bytes:
         """Return the payload of FAILED."""
@@ -194,7 +200,7 @@ class Failure(NamedTuple):
     def decode(cls, payload: bytes | memoryview) -> Failure:
         """Read the payload of FAILED. Fields that this version does not know are ignored."""
         fields = json.loads(bytes(payload))
-        return cls(*[fields[name] for name in cls._fields])
+        return cls(**{name: fields[name] for name in cls._fields if name in fields})
 
 
 def _encode_key(key: Key) -> str:

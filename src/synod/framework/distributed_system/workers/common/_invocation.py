@@ -25,6 +25,7 @@ from synod.framework.distributed_system.requests import Request
 
 from ._frames import Ancestor, Head
 from ._lines import Slots
+from ._types import HandlerTypes
 from ._values import decode_value
 
 _current: Final[ContextVar[Invocation | None]] = ContextVar("synod_invocation", default=None)
@@ -94,10 +95,12 @@ class Invocation:
         if self.permit is not None:
             self.permit.decide(is_granted=False)
 
-    def request(self, value: memoryview) -> Request:
-        """Return the handler's first argument."""
+    def request(self, payload: memoryview, types: HandlerTypes) -> Request:
+        """Return the handler's first argument, or raise `Refused`."""
         head = self.head
-        request = Request(head.type, head.key, decode_value(value), method=head.method, path=head.path)
+        is_plain = types.takes is None and not head.not_plain
+        value = decode_value(payload) if is_plain else types.convert(payload, head.not_plain)
+        request = Request(head.type, head.key, value, method=head.method, path=head.path)
         object.__setattr__(request, "_invocation", self)  # for `is_abandoned`
         return request
 

@@ -119,15 +119,13 @@ class HandlerTypes:
         """A loose annotation is examined only if a result needs it, because that may import pydantic."""
         return MessageType(self._returns, "result", is_result=False)
 
-    def decode_value(self, payload: memoryview, not_plain: str) -> Any:
-        """Return the value for the handler, or raise `Refused`. `not_plain` is that field of the request's head."""
+    def convert(self, payload: memoryview, not_plain: str) -> Any:
+        """Return a request's value as the handler's type, or raise `Refused`. `not_plain` is that field of the request's head."""
         if self.takes is None:
-            if not_plain:
-                raise Refused(
-                    f"{not_plain} For other types, annotate the handler {self._name}, as in "
-                    "`request: synod.Request[Order]`. It was not called."
-                )
-            return decode_value(payload)
+            raise Refused(
+                f"{not_plain} For other types, annotate the handler {self._name}, as in "
+                "`request: synod.Request[Order]`. It was not called."
+            )
         try:
             return decode_typed(payload, self.takes)
         except Mismatch as error:

@@ -41,7 +41,7 @@ _PLAIN_TYPES: Final = frozenset({int, bool, type(None)})
 
 _ADVICE: Final = "Use only bytes, strings, finite numbers, booleans, None, lists, and dicts with string keys."
 
-_from_json: Final = json.JSONDecoder().decode
+_from_json: Final = json.JSONDecoder().raw_decode
 _to_json: Final = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
 
 
@@ -180,7 +180,7 @@ def decode_value(payload: memoryview) -> Any:  # noqa: ANN401 - JSON data with b
     json_start = _COUNTS.size + 4 * count
     text = str(payload[json_start : json_start + json_bytes], "utf-8")
     if not count:
-        return _from_json(text)
+        return _from_json(text)[0]
     lengths = iter(struct.unpack_from(f">{count}I", payload, _COUNTS.size))
     position = json_start + json_bytes
 

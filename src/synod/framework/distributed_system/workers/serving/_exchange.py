@@ -13,7 +13,7 @@ from typing import Final
 
 from synod.base import UserError
 from synod.client._internal import SavePermit
-from synod.formats.services import BUSY, ERROR, OK
+from synod.formats.services import BUSY, CLIENT_ERROR, ERROR, OK
 from synod.framework.distributed_system.direct_writes import Verdict
 from synod.framework.distributed_system.locks import HeldLock, Refusal
 from synod.framework.distributed_system.workers.common import (
@@ -324,6 +324,9 @@ class Exchange:
             worker.statistics.count(run.operation, OK, ended - granted_at)
             return Ending(Kind.RESULT, [RESULT_HEAD.pack(run.token or 0, ended - began), *ending.parts])
         failure = Failure.decode(ending.parts[0])
+        if failure.is_refusal:  # bad input says nothing about this worker
+            worker.statistics.count(run.operation, CLIENT_ERROR, ended - granted_at)
+            return ending
         worker.statistics.count(run.operation, ERROR, ended - granted_at, failure.type_names[0])
         level = logging.INFO if self._channel.is_open else logging.WARNING  # without a caller, nobody else is told
         _log.log(level, "the handler for %r has failed:\n%s", run.head.key, failure.traceback)

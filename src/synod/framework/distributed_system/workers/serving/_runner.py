@@ -16,8 +16,11 @@ from synod.framework._django_connections import DJANGO_DB_MODULE, with_fresh_con
 from synod.framework.distributed_system.nodes import is_async
 from synod.framework.distributed_system.workers.common import (
     Failure,
+    HandlerTypes,
     Invocation,
     Kind,
+    NotPlain,
+    Refused,
     encode_value,
 )
 
@@ -43,6 +46,7 @@ class HandlerRunner:
         self._handler, self._system = handler, system
         function = handler.func if isinstance(handler, functools.partial) else handler
         self.name: str = getattr(function, "__qualname__", type(function).__qualname__)
+        self._types = HandlerTypes(handler, self.name)
         # The slots limit the threads. A limit here would block a nested request, which borrows a slot but needs a thread.
         self._threads = None if is_async(handler) else ThreadPoolExecutor(sys.maxsize, "synod-handler")
 
@@ -71,23 +75,37 @@ class HandlerRunner:
             return Ending(Kind.FAILED, [])
         try:
             with run.entered(None):
-                return _result(self._handler(run.request(value), self._system))
+                return _result(self._handler(run.request(value, self._types), self._system), self._types)
+        except Refused as refusal:
+            return _refusal(refusal)
         except BaseException as error:  # noqa: BLE001 -- `sys.exit` in a handler must not stop the worker
             return _failure(error)
 
     async def _in_task(self, run: Invocation, value: memoryview) -> Ending:
         try:
             with run.entered(asyncio.current_task()):
-                return _result(await self._handler(run.request(value), self._system))
+                return _result(await self._handler(run.request(value, self._types), self._system), self._types)
+        except Refused as refusal:
+            return _refusal(refusal)
         except BaseException as error:  # noqa: BLE001 -- likewise
             return _failure(error)
 
 
-def _result(value: object) -> Ending:
+def _result(value: object, types: HandlerTypes) -> Ending:
     if inspect.iscoroutine(value):
         value.close()
         raise TypeError("the handler returned a coroutine. Define it with `async def`, or await that coroutine in it.")
-    return Ending(Kind.RESULT, encode_value(value, "the handler's result"))
+    try:
+        return Ending(Kind.RESULT, encode_value(value, "the handler's result"))
+    except NotPlain as not_plain:
+        return Ending(Kind.RESULT, types.encode_converted(value, not_plain))
+
+
+def _refusal(refusal: Refused) -> Ending:
+    """A caller that does not know `is_refusal` shows this as the handler's `ValueError`."""
+    message = str(refusal)[:_TEXT_CHARS_MAX]
+    failure = Failure(["ValueError", "Exception", "BaseException"], message, f"ValueError: {message}", is_refusal=True)
+    return Ending(Kind.FAILED, [failure.encode()])
 
 
 def _failure(error: BaseException) -> Ending:
