@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import hashlib
 import json
+import multiprocessing
 import os
 import signal
 import sys
@@ -70,6 +72,28 @@ def note(event, name):
         events.write(json.dumps([event, name, os.getpid()]) + "\n")
 
 
+def hash_for_hours(started):
+    started.set()
+    hashlib.pbkdf2_hmac("sha256", b"a", b"b", 2_000_000_000, 6400)
+
+
+def terminate_child(*, waits_for_start):
+    """Fork a child that makes one long native call, and check that SIGTERM ends that child."""
+    context = multiprocessing.get_context("fork")
+    started = context.Event()
+    child = context.Process(target=hash_for_hours, args=[started])
+    child.start()
+    try:
+        if waits_for_start:
+            started.wait()
+            child.join(0.5)  # the time limit of the call
+        child.terminate()
+        child.join(20)
+        assert child.exitcode == -signal.SIGTERM
+    finally:
+        child.kill()
+
+
 def work(request):
     """Yield each time that the handler must wait for the file that its test will create."""
     note("start", request.path)
@@ -78,6 +102,8 @@ def work(request):
             os.kill(os.getpid(), signal.SIGKILL)
         case "solve":
             ctypes.PyDLL(None).sleep(request.value)  # keeps the interpreter's lock
+        case "fork":
+            terminate_child(waits_for_start=request.value)
         case "raise":
             raise ERRORS[request.value]
         case "hold":

@@ -3,6 +3,7 @@
 Its modules, from the outside in:
 
     `_process`     starts, drains and stops the workers of this process
+    `_sigterm`     catches SIGTERM in this process, but not in its forked children
     `_worker`      one worker's port, and its entry in the registry
     `_shared`      what that worker's connections share
     `_connection`  one caller's connection

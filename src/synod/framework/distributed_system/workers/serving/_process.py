@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import reprlib
 import signal
 import threading
@@ -25,6 +24,7 @@ from synod.framework.shards import Instance
 from synod.runtime.own_address import LOOPBACK, chosen_host, means_loopback
 
 from ._runner import HandlerRunner
+from ._sigterm import catching_sigterm
 from ._worker import Worker
 
 _log = logging.getLogger("synod.service")
@@ -160,19 +160,12 @@ class OwnWorkers:
             )
             yield
             return
-        signal.signal(signal.SIGTERM, partial(self._on_sigterm, os.getpid()))
-        try:
+        with catching_sigterm(self._on_sigterm):
             yield
-        finally:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
-    def _on_sigterm(self, worker_pid: int, *_: object) -> None:
-        if os.getpid() == worker_pid:
-            with contextlib.suppress(RuntimeError):  # the loop has ended
-                self._loop.call_soon_threadsafe(self._stopping.set)
-        else:  # a handler has forked, and `multiprocessing` must be able to terminate that child
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
-            signal.raise_signal(signal.SIGTERM)
+    def _on_sigterm(self) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop has ended
+            self._loop.call_soon_threadsafe(self._stopping.set)
 
     async def wait_for_stop(self) -> None:
         """Wait for SIGTERM, or for the start of a drain."""
