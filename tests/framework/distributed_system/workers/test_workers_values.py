@@ -152,6 +152,14 @@ def test_a_key_keeps_its_type(system, runs, key):
     assert runs[-1] == ("write", key, "blur", "/猫")
 
 
+def test_the_limit_of_a_key_counts_characters(system, runs):
+    key = "猫" * 65_536
+    assert system.process_request(Request("write", key))
+    assert runs[-1][1] == key
+    with pytest.raises(synod.UserError, match="65,536 characters"):
+        system.process_request(Request("write", key + "s"))
+
+
 @dataclasses.dataclass(slots=True)
 class Deposit:
     type: str

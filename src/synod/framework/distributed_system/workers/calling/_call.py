@@ -141,7 +141,8 @@ def _checked_fields(request: object, key: Key | None) -> tuple[str | None, str |
     method, path = getattr(request, "method", None), getattr(request, "path", None)
     if not isinstance(method, str | None) or not isinstance(path, str | None):
         raise UserError("a request's method and path must be strings. The request was not applied.")
-    if (0 if key is None else len(key_bytes(key))) + len(method or "") + len(path or "") > _HEAD_TEXT_MAX:
+    key_text = key if key is None or isinstance(key, str) else key_bytes(key)
+    if len(key_text or "") + len(method or "") + len(path or "") > _HEAD_TEXT_MAX:
         raise UserError(
             f"a request's key, method and path may have {_HEAD_TEXT_MAX:,} characters together. The request was not "
             "applied. Put your data into `value`."
