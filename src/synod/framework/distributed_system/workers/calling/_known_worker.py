@@ -15,6 +15,7 @@ from synod.framework.distributed_system.workers.common import (
     Channel,
     Hello,
     Kind,
+    session_end_s,
 )
 from synod.framework.http.peers import Peer, connect, keep_alive
 
@@ -24,9 +25,6 @@ _IDLE_S: Final = 15.0
 _IDLE_MAX: Final = 8
 _SURPLUS_IDLE_S: Final = 1.0
 """Further unused connections are closed much sooner, or the bursts of many callers would use up a worker's file descriptors."""
-
-_PATIENCE_S_MIN: Final = 15.0
-_ELECTION_S: Final = 5.0
 
 _LAST_RESPONSE_S: Final = 1.0
 """How long a worker that has left the registry may be silent. The deletion of its entry can overtake its last response."""
@@ -87,8 +85,8 @@ class KnownWorker:
 
     @property
     def patience_s(self) -> float:
-        """After this time, a worker that has died has lost its entry and its locks, even if that took an election."""
-        return max(_PATIENCE_S_MIN, self.session_s + _ELECTION_S)
+        """How long a caller waits for it while it is silent."""
+        return session_end_s(self.entry.session_timeout_ms)
 
     @property
     def is_available(self) -> bool:

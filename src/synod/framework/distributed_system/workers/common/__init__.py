@@ -28,6 +28,7 @@ from ._frames import (
     Hello,
     Kind,
     Reason,
+    session_end_s,
 )
 from ._invocation import Invocation, current_invocation
 from ._lines import DURATIONS_KEPT, UNLIMITED, Line, Patience, Slots
@@ -76,5 +77,6 @@ __all__ = [
     "keep_slot_s",
     "may_move",
     "result_type",
+    "session_end_s",
     "slot_wait_s",
 ]

@@ -55,6 +55,9 @@ TICK_S: Final = 0.5
 SILENT_S: Final = 3.0
 """How long either end waits for a silent peer while a mistake is cheap: before the handler starts."""
 
+_SESSION_END_S_MIN: Final = 15.0
+_ELECTION_S: Final = 5.0
+
 RESULT_HEAD: Final = struct.Struct(">qd")
 """The fencing token, or 0 for a read, and how many seconds the handler took."""
 
@@ -211,3 +214,11 @@ def _encode_key(key: Key) -> str:
 def _decode_key(text: str) -> Key:
     type_name, _, digits = text.partition(":")
     return _KEY_TYPES[type_name](bytes.fromhex(digits))
+
+
+def session_end_s(session_timeout_ms: int) -> float:
+    """Return the time after which a silent worker has lost its entry and its locks, even if that took an election.
+
+    Both ends keep a silent connection for this long, so that a request survives whatever its worker's session survives.
+    """
+    return max(_SESSION_END_S_MIN, session_timeout_ms / 1000 + _ELECTION_S)

@@ -22,8 +22,9 @@ from synod.framework.distributed_system.workers.common import (
     Kind,
     Reason,
     Silent,
+    session_end_s,
 )
-from synod.framework.http.peers import hash_of_proof
+from synod.framework.http.peers import hash_of_proof, keep_alive
 from synod.runtime.background import reported
 
 from ._exchange import Exchange
@@ -101,6 +102,8 @@ class Connection:
     async def _serve(self) -> None:
         try:
             caller_hash = self._authenticate(await self.channel.read(SILENT_S))
+            unheard_s = session_end_s(self._worker.registry.cell.session_timeout_ms)
+            keep_alive(self.channel.transport, unheard_ms=round(1000 * unheard_s))
             while True:
                 claim = await self.channel.read()
                 self._exchange = Exchange(self._worker, self.channel, self._task, caller_hash, claim)
