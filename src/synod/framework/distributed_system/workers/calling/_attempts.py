@@ -24,9 +24,9 @@ import weakref
 from collections import Counter
 from typing import Final
 
-from synod.base import LockLost, NotApplied, OperationTimeout, OutcomeUnknown, UserError
+from synod.base import LockLost, NotApplied, OutcomeUnknown, UserError
 from synod.framework.balance import NoEndpoint, Outcome
-from synod.framework.distributed_system.nodes import HandlerFailed, NodeLost
+from synod.framework.distributed_system.nodes import HandlerFailed, NodeLost, OperationTimeout
 from synod.framework.distributed_system.requests import RequestOutcome
 from synod.framework.distributed_system.workers.common import (
     RESULT_HEAD,
@@ -293,7 +293,10 @@ def _lost_worker(worker: KnownWorker, failure: WorkerFailed) -> NodeLost:
     if worker.is_closed or worker.entry.is_draining:
         return NodeLost(lost, Outcome.BROKEN)
     if worker.is_registered:
-        return NodeLost(f"{lost} The worker may have crashed or run out of memory, so see its log.", Outcome.BROKEN)
+        causes = (
+            "Either the network has failed, or the worker has crashed or run out of memory, which its log would show."
+        )
+        return NodeLost(f"{lost} {causes}", Outcome.BROKEN)
     return NodeLost(f"{lost} {_advice(worker)}", Outcome.BROKEN)
 
 
