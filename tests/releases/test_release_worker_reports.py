@@ -42,7 +42,7 @@ def test_workers_of_both_releases_are_shown(tmp_path, replica):
         with site.process(PREVIOUS, "-c", WORKER), site.process(NEW, "-c", WORKER):
             wait_for(lambda: loads() == [(6, 5), (6, 5)], "the reports of both workers")
             for command in (PREVIOUS, NEW):
-                lines = site.run(command, *SYNOD, "services").decode().splitlines()
+                lines = site.run(command, *SYNOD, "services").splitlines()
                 assert sum("0/8" in line for line in lines) == 2
                 assert sum("invert" in line for line in lines) == 2 + (command == replica == NEW)
                 doctor = subprocess.run(

@@ -9,6 +9,7 @@ import pytest
 import synod
 from _waiting import wait_until
 from framework.distributed_system.workers.simulated_workers import NODES, result_of, simulate, work
+from synod import Request
 from synod.client import ACL, PERM_ALL, PERM_READ
 from synod.formats.services import BUCKETS, BUSY, CLIENT_ERROR, ERROR, OK, SECONDS
 from synod.formats.state import (
@@ -120,6 +121,23 @@ def test_failures_in_a_row_end_with_a_success_or_after_a_minute():
         await asyncio.sleep(60)
         assert await after() == (0,)
         assert await after("?") == (2, "TypeError"), "a worker that gets few requests can fail all of them too"
+
+    simulate(test)
+
+
+def test_a_value_that_does_not_fit_is_no_failure():
+    async def double(request: Request[int], _system) -> int:
+        return 2 * request.value
+
+    async def test(deployment):
+        system = await deployment.caller(handler={"double": double})
+        for _ in range(6):
+            assert isinstance(
+                await result_of(system.process_request(work("read", "k", "?", "double"))), synod.UserError
+            )
+        [operation] = (await operations(system.cell)).values()
+        assert (outcomes(operation), operation.failures_in_a_row) == ({CLIENT_ERROR: 6}, 0)
+        assert [load.failed for load in await records(system.cell, REGISTRY.loads, WorkerLoad)] == [0]
 
     simulate(test)
 
