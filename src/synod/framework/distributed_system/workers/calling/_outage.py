@@ -77,7 +77,7 @@ class Outage:
         if any(not worker.failure for worker in serving):
             return f"all workers of {namespace} are busy."
         if self._cell.state != "connected":
-            return f"this process cannot reach the cell, which the workers of {namespace} need too. Invocation `synod doctor`."
+            return f"this process cannot reach the cell, which the workers of {namespace} need too. Run `synod doctor`."
         if not workers and self._registry.operations():
             return self._registry.lacks(path)
         if not workers:
