@@ -138,7 +138,7 @@ def test_a_child_of_a_handler_keeps_neither_the_workers_sockets_nor_its_sigterm(
         wait_for(lambda: caller.nodes)
         assert caller.process_request(Request("read", value="terminate"), PATIENCE_S).value == -signal.SIGTERM
         try:
-            with pytest.raises(NodeLost, match="may have crashed"):  # and not only at the end of its session
+            with pytest.raises(NodeLost, match="or the worker has crashed"):  # and not only at the end of its session
                 caller.process_request(Request("read"), idempotent=False)
         finally:
             orphan = psutil.Process(int(worker.stdout.readline()))
