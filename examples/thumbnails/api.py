@@ -1,4 +1,4 @@
-"""The HTTP front end: `uvicorn api:app`. It only calls the workers, so it needs neither their code nor Pillow."""
+"""The HTTP front end: `uvicorn api:app`. It only calls the workers, so it needs their types, but not Pillow."""
 
 import contextlib
 import os
@@ -7,6 +7,7 @@ from typing import Annotated
 
 from fastapi import FastAPI, HTTPException, Path, Request, Response
 from fastapi.responses import JSONResponse, PlainTextResponse
+from messages import Placeholder, Stored, Upload
 
 import synod
 
@@ -36,13 +37,10 @@ async def upload(name: Name, request: Request) -> dict[str, object]:
         picture += chunk
         if len(picture) > UPLOAD_BYTES_MAX:
             raise HTTPException(413, f"a picture may have at most {UPLOAD_BYTES_MAX:,} bytes")
+    work = synod.Request("write", name, Upload(bytes(picture)), path="shrink")
     # A second run stores the same thumbnail, so another worker may repeat the request after a crash.
-    outcome = await system.process_request(
-        synod.Request("write", name, {"picture": bytes(picture)}), timeout=TIMEOUT_S, idempotent=True
-    )
-    if not outcome:
-        raise HTTPException(503, "another upload with this name is in progress")
-    return {"worker": outcome.node, "bytes": outcome.value}
+    outcome = await system.process_request(work, timeout=TIMEOUT_S, idempotent=True, returns=Stored)
+    return {"worker": outcome.node, "bytes": outcome.value.size_bytes}
 
 
 @app.get("/thumbnails/{name}")
@@ -52,6 +50,16 @@ async def download(name: Name) -> Response:
     if small is None:
         raise HTTPException(404, "there is no such thumbnail")
     return Response(small, media_type="image/jpeg")
+
+
+@app.get("/thumbnails/{name}/placeholder")
+async def placeholder(name: Name) -> Placeholder:
+    """Let a worker find the size and the average color of a thumbnail."""
+    work = synod.Request("read", name, path="placeholder")
+    outcome = await system.process_request(work, timeout=TIMEOUT_S, returns=Placeholder | None)
+    if outcome.value is None:
+        raise HTTPException(404, "there is no such thumbnail")
+    return outcome.value
 
 
 @app.get("/workers", response_class=PlainTextResponse)
@@ -68,6 +76,8 @@ async def respond_to_error(_: Request, error: synod.SynodError) -> Response:
             status, detail = 422, error.message
         case synod.HandlerFailed() | synod.UserError():
             raise error  # a bug: the server logs the traceback, and responds with 500
+        case synod.LockNotAcquired():
+            status, detail = 503, "another upload with this name is in progress"
         case synod.NotApplied():
             status, detail = 503, "the service is unavailable or busy, and nothing was stored"
         case synod.OperationTimeout():

@@ -5,6 +5,7 @@ import logging
 import os
 import time
 
+from messages import Placeholder, Stored, Upload
 from PIL import Image, ImageOps
 
 import synod
@@ -30,15 +31,30 @@ def thumbnail(picture: bytes) -> bytes:
     return output.getvalue()
 
 
-def shrink(request: synod.Request, system: synod.DistributedSystem) -> int:
-    """Store the thumbnail of an upload, and return its size. The worker holds the lock on the picture's name."""
-    small = thumbnail(request.value["picture"])
+def shrink(request: synod.Request[Upload], system: synod.DistributedSystem) -> Stored:
+    """Store the thumbnail of an upload. The worker holds the lock on the picture's name."""
+    small = thumbnail(request.value.picture)
     time.sleep(DELAY_S)
     system.write(request.key, small)  # refused if this worker has lost the lock
-    return len(small)
+    return Stored(len(small))
+
+
+def placeholder(request: synod.Request[None], system: synod.DistributedSystem) -> Placeholder | None:
+    """Return the size and the average color of a stored thumbnail, if it exists."""
+    small = system.read(request.key)
+    if small is None:
+        return None
+    with Image.open(io.BytesIO(small)) as image:
+        average = image.resize((1, 1), Image.Resampling.BOX).tobytes()
+        return Placeholder(image.width, image.height, f"#{average.hex()}")
 
 
 if __name__ == "__main__":
     logging.basicConfig()
-    with synod.DistributedSystem(["a", "b", "c"], namespace="thumbnails", handler=shrink, concurrency=1) as system:
+    with synod.DistributedSystem(
+        ["a", "b", "c"],
+        namespace="thumbnails",
+        handler={"shrink": shrink, "placeholder": placeholder},
+        concurrency={"shrink": 1},  # `placeholder` has its own limit, so it does not wait for uploads
+    ) as system:
         system.serve_forever()

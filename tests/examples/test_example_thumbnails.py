@@ -122,6 +122,25 @@ def test_a_picture_is_shrunk_and_a_bad_upload_changes_nothing(example):
         assert (image.format, image.size, len(small)) == ("JPEG", (160, 120), size)
 
 
+def test_a_placeholder_does_not_wait_for_the_upload_that_fills_the_worker(example):
+    example.replace_delay(f"if request.key == 'slow':\n        {GATE.replace('    ', '        ')}")
+    example.start_worker()
+    example.start_front_end()
+    blue = io.BytesIO()
+    Image.new("RGB", (320, 160), "#0000fe").save(blue, "PNG")
+    example.upload("sky", blue.getvalue()).raise_for_status()
+    with ThreadPoolExecutor(1) as pool:
+        upload = pool.submit(example.upload, "slow")
+        example.worker_at_the_gate()
+        try:
+            found = example.http.get("/thumbnails/sky/placeholder")
+            assert found.json() == {"width": 160, "height": 80, "color": "#0000fe"}
+            assert example.status("slow/placeholder") == 404
+        finally:
+            example.open_the_gate()
+        assert upload.result().status_code == 200
+
+
 def test_a_bug_in_the_handler_is_not_blamed_on_the_picture(example, capfd):
     example.replace_delay("int('a bug')")
     example.start_worker()
