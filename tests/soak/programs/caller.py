@@ -12,6 +12,7 @@ import sys
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
+from messages import Echo, Job
 from task_count import print_task_count
 
 import synod
@@ -23,8 +24,8 @@ THREADS = 8
 LARGE_BYTES = 4 << 20
 
 
-def new_request(kind, *, key=None, data=b"small", seconds=0, path=None):
-    return synod.Request(kind, key or uuid.uuid4().hex, {"data": data, "seconds": seconds}, path=path)
+def new_request(kind, *, key=None, data=b"small", seconds=0, saves=False, path="echo"):
+    return synod.Request(kind, key or uuid.uuid4().hex, Job(data, seconds, saves), path=path)
 
 
 async def together(calls):
@@ -35,10 +36,8 @@ async def together(calls):
 
 
 async def expect_result(send, request):
-    outcome = await send(request)
-    if not outcome:
-        raise synod.NotApplied(outcome.reason)
-    assert outcome.value == {"key": request.key, "data": request.value["data"]}, request.key
+    outcome = await send(request, returns=Echo)
+    assert outcome.value == Echo(key=request.key, data=request.value.data), request.key
 
 
 async def expect_error(send, request, error, **options):
@@ -56,6 +55,10 @@ async def use_one_key(send):
     await together(expect_result(send, new_request("write", key=key)) for _ in range(10))
 
 
+async def save_in_reads(send):
+    await together(expect_result(send, new_request("read", saves=True, path=path)) for path in ["echo", "forward"] * 5)
+
+
 async def send_large_values(send):
     for kind in ("read", "write"):
         await expect_result(send, new_request(kind, data=os.urandom(LARGE_BYTES)))
@@ -63,9 +66,12 @@ async def send_large_values(send):
 
 async def fail(send):
     await together(
-        expect_error(send, new_request(kind, path="/fail"), synod.HandlerFailed) for kind in ["read", "write"] * 5
+        expect_error(send, new_request(kind, path="fail"), synod.HandlerFailed) for kind in ["read", "write"] * 5
     )
     await expect_error(send, new_request("write", data=object()), synod.UserError)
+    await expect_error(send, synod.Request("write", "misfit", {"data": None}, path="echo"), synod.UserError)
+    await expect_error(send, new_request("read"), synod.HandlerFailed, returns=list[int])
+    await expect_error(send, new_request("read", path=uuid.uuid4().hex), synod.NotApplied, timeout=0.1)
 
 
 async def time_out(send):
@@ -105,7 +111,7 @@ async def main():
                 if line != "go\n":
                     print_task_count()
                     continue
-                for step in (use_new_keys, use_one_key, send_large_values, fail, time_out):
+                for step in (use_new_keys, use_one_key, save_in_reads, send_large_values, fail, time_out):
                     await together(retry(step, send) for send in (send_in_thread, system.process_request))
                 await retry(cancel, system.process_request)
                 print("done", flush=True)
