@@ -91,7 +91,7 @@ class Workers:
         """Return a row for each worker, and for each replica whose name no worker has."""
         nodes = {node.name: node for node in listed}
         workers = list(self._pools.everyone.all())
-        failing = {worker.name for worker in self._pools.known() if worker.failure}
+        failing = self._pools.avoided()
         if not self._backend.has_other_processes:  # the entry of a stopped node remains while there is no majority
             workers = [worker for worker in workers if worker.label in self.own]
         rows = [self._row_of(worker, nodes, is_failing=worker.name in failing) for worker in workers]

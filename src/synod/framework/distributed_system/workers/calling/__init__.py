@@ -8,6 +8,7 @@ A request passes these modules in this order:
     `_pools`         has a pool for each operation
     `_pool`          finds a free slot, or lets the request wait for one
     `_outage`        how long requests wait if no worker responds. `_reachability` tells the operator, also of `_missing` ones
+    `_suspects`      which workers get fewer requests, because their handler fails
     `_roster`        the policy, over a `_known_worker` with its connections for each entry of the registry
     `_claim`         the caller's end of one exchange
 """

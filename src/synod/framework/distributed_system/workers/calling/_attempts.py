@@ -35,8 +35,8 @@ from synod.framework.distributed_system.workers.common import (
     Kind,
     Patience,
     decode_value,
+    is_last_resort,
     keep_slot_s,
-    may_move,
 )
 from synod.framework.key_locks import key_bytes
 
@@ -94,7 +94,7 @@ class Attempts:
         self._claim: Claim | None = None
         self._loss: OutcomeUnknown | None = None  # of an earlier attempt that may have run
         self._has_saved = False
-        self._has_left_a_lock = False
+        self._moves = 0
         self._keep_slot_s = 0.0
 
     async def run(self) -> RequestOutcome:
@@ -147,8 +147,8 @@ class Attempts:
         finally:
             key_line.end_turn()
 
-    def _limited_lock_wait_s(self) -> float:
-        seconds = self._lock_wait_s
+    def _limited_lock_wait_s(self, *, spent_s: float = 0.0) -> float:
+        seconds = self._lock_wait_s - spent_s
         if self._call.timeout is not None:
             seconds = min(seconds, _LOCK_WAIT_SHARE * (self._patience.began + self._call.timeout - self._now()))
         return max(0.0, seconds)
@@ -234,7 +234,7 @@ class Attempts:
         try:
             while (frame := await claim.wait_for_lock()).kind is Kind.FULL:
                 if await self._should_leave(claim):
-                    self._has_left_a_lock = True
+                    self._note_move(lost_turn_s=self._now() - began)
                     break
         except Declined as declined:
             if declined.is_healthy:  # it had its lock, but no slot
@@ -244,10 +244,14 @@ class Attempts:
             self._lock_wait_s -= self._now() - began
         return frame
 
+    def _note_move(self, *, lost_turn_s: float) -> None:
+        self._moves += 1
+        left_s = self._limited_lock_wait_s(spent_s=lost_turn_s)
+        if is_last_resort(moves=self._moves, lost_turn_s=lost_turn_s, lock_wait_left_s=left_s):
+            self._keep_slot_s = keep_slot_s(lost_turn_s=lost_turn_s)
+
     async def _should_leave(self, claim: Claim) -> bool:
         """Return whether a write that has its lock but no slot should move to a slot that is free."""
-        if not may_move(has_moved=self._has_left_a_lock):
-            return False
         has_other_slot = self._call.parent is not None or await self._pool.has_idle_worker(besides=claim.worker)
         return has_other_slot and not claim.has_unread_frame
 
@@ -256,6 +260,7 @@ class Attempts:
         if last.kind is Kind.RESULT:
             token, duration_s = RESULT_HEAD.unpack_from(last.payload)
             worker.durations_s.append(duration_s)
+            self._pool.note_handler_success(worker)
             payload = last.payload[RESULT_HEAD.size :]
             value = decode_value(payload) if self._call.returns is None else payload
             return RequestOutcome(handled=True, value=value, node=worker.label, fencing_token=token or None)
@@ -263,6 +268,7 @@ class Attempts:
             failure = Failure.decode(last.payload)
             if failure.is_refusal:
                 raise UserError(failure.message)
+            self._pool.note_handler_failure(worker, failure)
             raise HandlerFailed(worker.label, tuple(failure.type_names), failure.message, failure.traceback)
         assert last.kind is Kind.LOCK_LOST
         lost = LockLost(

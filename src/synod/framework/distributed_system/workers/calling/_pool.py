@@ -7,6 +7,8 @@ worker serves that line.
 So a waiting claim is both the mark of a full worker and the probe of a failed one. No request is spent on a trial, and the balancer
 never ejects a worker.
 
+A worker whose *handler* keeps failing still grants claims. `_suspects` decides when such a worker rests, and gets none.
+
 A request that a handler sends is *nested*. All slots may belong to handlers that wait for such requests, so a nested request can
 also borrow the slot of a handler that waits for it, if that slot is one of those that the request could get anyway.
 """
@@ -28,6 +30,7 @@ from synod.framework.distributed_system.workers.common import (
     TICK_S,
     UNLIMITED,
     Ancestor,
+    Failure,
     Invocation,
     Line,
     Patience,
@@ -40,6 +43,7 @@ from ._claim import Claim, Declined, WorkerFailed
 from ._known_worker import KnownWorker
 from ._outage import Outage
 from ._roster import Roster
+from ._suspects import Suspects
 
 _log = logging.getLogger("synod.service")
 
@@ -78,6 +82,7 @@ class Pool:
         self.canceled_after_s, self.canceled_until = math.inf, 0.0
         self._outage = Outage(registry, workers.operation)
         self._line: Line[Claim] = Line()
+        self._suspects: Suspects[KnownWorker] = Suspects()
         self._stalled_ticks = 0
         self._is_closed = False
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -90,6 +95,10 @@ class Pool:
     def workers(self) -> Collection[KnownWorker]:
         """Return the registered workers that have the operation."""
         return self._workers.all()
+
+    def avoids(self, worker: KnownWorker) -> bool:
+        """Return whether one of its workers fails claims, or has a handler that fails while others do not."""
+        return bool(worker.failure) or worker in self._suspects
 
     def obstacle(self, path: str | None) -> str:
         """Return why a request has no slot, as sentences of which the first follows "because"."""
@@ -119,7 +128,13 @@ class Pool:
         """
         if self._workers.are_options_changed():
             self.refresh()
-        if (claim := await self._claim_free_slot(key, tried=[])) is not None:
+        claim = await self._claim_free_slot(key, tried=[*self._suspects.resting])
+        if claim is None and patience is None and self._suspects.resting:  # the request cannot wait for a better worker
+            others = [worker for worker in self._workers.all() if worker not in self._suspects.resting]
+            claim = await self._claim_free_slot(key, tried=others)
+        if claim is not None:
+            if self._suspects.records:
+                self._suspects.note_request(claim.worker)
             return claim
         if parent is not None and (lender := self._lender_for(parent)) is not None:
             if patience is None and not self._can_lend_now(parent):
@@ -147,7 +162,7 @@ class Pool:
 
     async def has_idle_worker(self, *, besides: KnownWorker) -> bool:
         """Return whether another worker has a free slot at this moment."""
-        claim = await self._claim_free_slot(None, tried=[besides])
+        claim = await self._claim_free_slot(None, tried=[besides, *self._suspects.resting])
         if claim is not None:
             claim.give_back()
         return claim is not None
@@ -207,6 +222,20 @@ class Pool:
         worker.note_failure(str(failure), has_declined=isinstance(failure, Declined))
         if not has_probe:
             self._add_waiting_claim(worker, None)
+
+    def note_handler_success(self, worker: KnownWorker) -> None:
+        """Count a result."""
+        if self._suspects.records:
+            self._suspects.note_success(worker)
+            self._add_waiting_claims(len(self._line))  # its rest may have ended
+
+    def note_handler_failure(self, worker: KnownWorker, failure: Failure) -> None:
+        """Count an exception of a handler."""
+        self._suspects.note_failure(worker, failure, self._responding())
+        self._add_waiting_claims(len(self._line))  # it may excuse a suspect
+
+    def _responding(self) -> list[KnownWorker]:
+        return [worker for worker in self._workers.usable() if not worker.failure]
 
     async def _is_hopeless(self, patience: Patience) -> bool:
         """Whether a new request should fail immediately. A worker that has started a moment ago must not be overlooked."""
@@ -271,6 +300,8 @@ class Pool:
         if not requests:
             return
         for worker in self._workers.usable():
+            if worker in self._suspects.resting:
+                continue
             wanted = 1 if worker.failure else min(requests, worker.concurrency, _WAITING_CLAIMS_MAX)
             for _ in range(wanted - len(worker.waiting_claims)):
                 self._add_waiting_claim(worker, None)
@@ -300,7 +331,9 @@ class Pool:
         task = asyncio.current_task()
         assert task is not None
         worker.waiting_claims.pop(task, None)  # before the next claims are counted
-        if worker in self._workers.usable() and self._line.serve(claim, worker.durations_s):
+        is_wanted = worker in self._workers.usable() and worker not in self._suspects.resting
+        if is_wanted and self._line.serve(claim, worker.durations_s):
+            self._suspects.note_request(worker)
             self._stalled_ticks = 0
             self._add_waiting_claims(len(self._line))
         else:
@@ -330,6 +363,8 @@ class Pool:
     def tick(self) -> None:
         """Advance the timeouts, and fail the waiting requests if an outage has lasted too long."""
         self._workers.tick()
+        if self._suspects.records:
+            self._tick_suspects()
         self._outage.tick(self._workers.all())
         if self._outage.is_hopeless(self._workers.all()):
             self._line.fail(NoWorker, outage_s=self._outage.seconds)
@@ -342,6 +377,13 @@ class Pool:
                 _STALLED_S,
                 self.obstacle(self._workers.operation),
             )
+
+    def _tick_suspects(self) -> None:
+        peers = self._responding()
+        longest_s = max((max(peer.durations_s) for peer in peers), default=0.0)
+        self._suspects.keep_only(self._workers.all())
+        self._suspects.tick(peers, do_requests_wait=bool(self._line), longest_request_s=longest_s)
+        self._add_waiting_claims(len(self._line))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = start_task(self._registry.cell, "the wait for a worker", work)

@@ -70,6 +70,10 @@ class Pools:
         """Return the workers of all pools. A worker appears once for each of its pools."""
         return [worker for pool in self._all() for worker in pool.workers()]
 
+    def avoided(self) -> set[str]:
+        """Return the names of the workers that are avoided for some operation."""
+        return {worker.name for pool in self._all() for worker in pool.workers() if pool.avoids(worker)}
+
     async def require_known(self, path: str | None) -> None:
         """Raise `NoEndpoint` immediately if no worker has ever had an operation."""
 

@@ -14,8 +14,8 @@ Start with the first two:
 
 from __future__ import annotations
 
-from ._channel import PAYLOAD_BYTES_MAX, Channel, Closed, Frame, Silent
-from ._decisions import GRACE_S, STEPS, Action, Event, Phase, keep_slot_s, may_move, slot_wait_s
+from ._channel import LARGE_BYTES, PAYLOAD_BYTES_MAX, Channel, Closed, Frame, Silent
+from ._decisions import GRACE_S, STEPS, Action, Event, Phase, is_last_resort, keep_slot_s, slot_wait_s
 from ._frames import (
     PROTOCOL_VERSION,
     RESULT_HEAD,
@@ -39,6 +39,7 @@ from ._values import NotPlain, decode_value, encode_value
 __all__ = [
     "DURATIONS_KEPT",
     "GRACE_S",
+    "LARGE_BYTES",
     "PAYLOAD_BYTES_MAX",
     "PROTOCOL_VERSION",
     "RESULT_HEAD",
@@ -74,8 +75,8 @@ __all__ = [
     "decode_value",
     "encode_converted",
     "encode_value",
+    "is_last_resort",
     "keep_slot_s",
-    "may_move",
     "result_type",
     "session_end_s",
     "slot_wait_s",

@@ -6,8 +6,9 @@
     4 bytes    the length of its payload
     the payload
 
-There is no flow control. Memory use is still bounded, because an exchange carries only one value in each direction, and only a
-connection that has one of the worker's slots may send a value.
+`send` never waits, and an exchange carries only one value in each direction. So the worker's slots limit the memory for values:
+a caller may send a value only in a slot, and the worker keeps that slot until `wait_until_sent` says that a large result has left.
+Without that wait, the handlers would run ahead of a slow network, and each result would wait in the buffer of its own connection.
 
 A channel has no timer of its own. Its owner calls `tick` regularly, and the channel measures silence by counting those calls. So
 a pause of this process does not look like silence of the peer.
@@ -31,7 +32,7 @@ from ._values import ENCODED_BYTES_MAX
 PAYLOAD_BYTES_MAX: Final = ENCODED_BYTES_MAX + 1024
 """The largest encoded value, plus a margin for the `RESULT_HEAD` that precedes a handler's result."""
 
-_LARGE_BYTES: Final = 64 << 10
+LARGE_BYTES: Final = 64 << 10
 """The size from which data counts as large. It decides two things:
 
 - Small parts of a frame are joined into one write, because a copy costs less than a system call. A large part is not joined.
@@ -71,7 +72,7 @@ class Frame(NamedTuple):
 
 
 class Channel(asyncio.Protocol):
-    """One end of a connection. Its owner must call `tick` every `TICK_S`. Only one task at a time may call `read`.
+    """One end of a connection. Its owner must call `tick` every `TICK_S`. Only one task at a time may wait in it.
 
     Args:
         on_closed: called once, when the connection has ended.
@@ -105,7 +106,9 @@ class Channel(asyncio.Protocol):
         self._missing_bytes = _PREFIX.size  # to complete the prefix or, once the prefix is known, the whole frame
         self._unread_frames: deque[Frame] = deque()
 
-        # The future on which `read` waits, and the timeout of that `read`.
+        self._is_writing_paused = False
+
+        # The future on which `read` or `wait_until_sent` waits, and the timeout of that call.
         self._read_waiter: asyncio.Future[None] | None = None
         self._read_silent_s_max = math.inf
 
@@ -130,10 +133,10 @@ class Channel(asyncio.Protocol):
             return
         payload_bytes = sum(map(len, parts))
         self.silent_s = 0.0
-        self.has_sent_large = payload_bytes >= _LARGE_BYTES
+        self.has_sent_large = payload_bytes >= LARGE_BYTES
         self._send_buffer.append(_PREFIX.pack(kind, payload_bytes))
         for part in parts:
-            if len(part) < _LARGE_BYTES:
+            if len(part) < LARGE_BYTES:
                 self._send_buffer.append(part)
             else:
                 self._flush_send_buffer()  # first, to keep the bytes in order
@@ -155,6 +158,26 @@ class Channel(asyncio.Protocol):
         self.has_sent_last_frame = True
         self._partial_frame.clear()
         self._unread_frames.clear()
+
+    async def wait_until_sent(self, silent_s_max: float) -> None:
+        """Wait until the kernel has taken all frames, the connection has ended, or the peer has been silent for this long.
+
+        A peer that is downloading sends heartbeats, so only a frozen peer is silent.
+        """
+        # A TLS transport passes a write of any size on to the socket's transport, whose buffer it does not count. Only a further
+        # write stays in its own buffer, until that other buffer has drained.
+        self._write(_PREFIX.pack(Kind.BEAT, 0))
+        if self.transport.is_closing() or not self.transport.get_write_buffer_size():
+            return
+        self.transport.set_write_buffer_limits(high=1, low=0)  # so writing is paused until the buffer is empty
+        try:
+            while self._is_writing_paused and self._close_reason is None and self.silent_s < silent_s_max:
+                self._read_silent_s_max = silent_s_max
+                self._read_waiter = self._loop.create_future()
+                await self._read_waiter
+        finally:
+            if not self.transport.is_closing():
+                self.transport.set_write_buffer_limits()
 
     def _flush_send_buffer(self) -> None:
         self._write(b"".join(self._send_buffer))
@@ -202,7 +225,7 @@ class Channel(asyncio.Protocol):
             self._wake_reader()
 
     def _wake_reader(self) -> None:
-        """Make a waiting `read` check again for a frame, the end of the connection, or its timeout."""
+        """Make a waiting `read` or `wait_until_sent` check its conditions again."""
         if self._read_waiter is not None and not self._read_waiter.done():
             self._read_waiter.set_result(None)
 
@@ -252,6 +275,15 @@ class Channel(asyncio.Protocol):
         """Record that the peer or the network has ended the connection, unless this end closed it first."""
         if self._close_reason is None:
             self._mark_closed("has closed the connection" if exc is None else f"has lost the connection ({exc})")
+
+    def pause_writing(self) -> None:
+        """Record that the transport's buffer is above its limit."""
+        self._is_writing_paused = True
+
+    def resume_writing(self) -> None:
+        """End `wait_until_sent`."""
+        self._is_writing_paused = False
+        self._wake_reader()
 
     def data_received(self, data: bytes) -> None:
         """Collect chunks, and join them only when enough bytes have arrived. So a large payload is not copied for each chunk."""

@@ -4,11 +4,16 @@ A write needs a slot and its key's lock. It must not hold one while it waits lon
 slot and may wait for a key. Five rules ensure that:
 
 1. If the key is locked, the write gives its slot back. So the requests for a hot key occupy no slots.
-2. With the lock, the write is the first to get the next slot. Meanwhile it tells its caller, who may move it to an idle worker.
+2. With the lock, the write is the first to get the next slot. The key stands still meanwhile, so the write tells its caller
+   immediately, who moves it if another worker is idle. That costs its turn for the key.
 3. It gives the lock up if a handler waits for the same key, because that handler's slot would never become free.
-4. It also gives the lock up if no slot comes for another reason. That costs its turn for the key, so it first waits about as long as
+4. It also gives the lock up if no slot comes for another reason. That costs its turn too, so it first waits about as long as
    the turn has taken.
-5. A write that has lost its turn in these ways keeps its slot for a while in its next attempt. Otherwise it could lose every turn.
+5. A write that has given up its lock keeps its slot for a while in its next attempt. Otherwise it could lose every turn.
+   A write that has moved does so only as a last resort. Moves are common beside long reads, and the waiting writes would
+   fill the idle workers, so that no write could move and the key would stand still.
+
+A large result keeps its slot until it has been sent, so that the slots limit the worker's memory. It does not keep its lock.
 
 `_ROWS` decides for the worker, and `serving._exchange` carries the actions out. The functions at the end give the times, and the
 caller's part of the rules.
@@ -30,6 +35,7 @@ class Phase(IntEnum):
     PARKED = auto()  # a write waits for its lock without a slot
     NEEDS_SLOT = auto()  # a write has its lock, and waits for a slot
     RUNNING = auto()  # it has a slot, and a write has its lock
+    SENDING = auto()  # it has a slot, releases its lock, and sends a large result
     ENDING = auto()  # it releases its lock
 
 
@@ -41,9 +47,11 @@ class Event(IntEnum):
     WRITE_ARRIVED = auto()
     KEY_STAYS_LOCKED = auto()  # for longer than the write may keep its slot
     GOT_LOCK = auto()
+    SLOTS_ARE_TAKEN = auto()
     HANDLER_WAITS_FOR_KEY = auto()
     SLOT_IS_LATE = auto()
     HANDLER_STARTED = auto()
+    RESULT_IS_LARGE = auto()
     ENDED = auto()  # with or without a result
     TICK = auto()
     CALLER_LEFT = auto()
@@ -67,7 +75,7 @@ class Action(IntEnum):
 
 _LOCKING: Final = (Phase.LOCKING, Phase.PARKED)
 _NOT_STARTED: Final = (Phase.QUEUED, Phase.PREPARING, Phase.CHANGING_SLOT, *_LOCKING, Phase.NEEDS_SLOT)
-_WITH_SLOT: Final = (Phase.PREPARING, Phase.CHANGING_SLOT, Phase.LOCKING, Phase.RUNNING)
+_WITH_SLOT: Final = (Phase.PREPARING, Phase.CHANGING_SLOT, Phase.LOCKING, Phase.RUNNING, Phase.SENDING)
 _WITHOUT_SLOT: Final = (Phase.QUEUED, Phase.PARKED, Phase.NEEDS_SLOT)
 _SAME: Final = None
 
@@ -83,6 +91,7 @@ _ROWS: Final[tuple[tuple[tuple[Phase, ...], Event, Phase | None, Action], ...]] 
     ((Phase.LOCKING,),       Event.KEY_STAYS_LOCKED,      Phase.PARKED,        Action.FREE_SLOT),     # rules 1 and 5
     (_LOCKING,               Event.TICK,                  _SAME,               Action.SEND_BEAT),
     ((Phase.PARKED,),        Event.GOT_LOCK,              Phase.NEEDS_SLOT,    Action.NOTHING),       # rule 2
+    ((Phase.NEEDS_SLOT,),    Event.SLOTS_ARE_TAKEN,       _SAME,               Action.SEND_FULL),     # rule 2
     ((Phase.NEEDS_SLOT,),    Event.TICK,                  _SAME,               Action.SEND_FULL),     # rule 2
     ((Phase.NEEDS_SLOT,),    Event.GOT_SLOT,              Phase.PREPARING,     Action.NOTHING),
     ((Phase.NEEDS_SLOT,),    Event.HANDLER_WAITS_FOR_KEY, _SAME,               Action.SHORTEN_WAIT),  # rule 3
@@ -90,6 +99,7 @@ _ROWS: Final[tuple[tuple[tuple[Phase, ...], Event, Phase | None, Action], ...]] 
     ((Phase.PREPARING,),     Event.HANDLER_STARTED,       Phase.RUNNING,       Action.NOTHING),
     ((Phase.RUNNING,),       Event.TICK,                  _SAME,               Action.WATCH_HANDLER),
     ((Phase.RUNNING,),       Event.CALLER_LEFT,           _SAME,               Action.TELL_HANDLER),  # it keeps its key
+    ((Phase.RUNNING,),       Event.RESULT_IS_LARGE,       Phase.SENDING,       Action.NOTHING),
     (_NOT_STARTED,           Event.CALLER_LEFT,           _SAME,               Action.CANCEL),
     (_NOT_STARTED,           Event.DRAIN_BEGAN,           _SAME,               Action.DECLINE),
     (_WITH_SLOT,             Event.ENDED,                 Phase.ENDING,        Action.FREE_SLOT),
@@ -109,6 +119,9 @@ GRACE_S: Final = 0.01
 _SLOT_WAIT_S_MIN: Final = 0.25
 _KEEP_SLOT_FACTOR: Final = 2
 
+_FREE_MOVES_MAX: Final = 4
+"""With 2, a simulated key with ten writers still stalls now and then beside three idle workers."""
+
 
 def slot_wait_s(*, turn_s: float, lock_timeout_s: float) -> float:
     """Rule 4: return how long a write with its lock waits for a slot. The others who wait for the key must not time out."""
@@ -120,6 +133,6 @@ def keep_slot_s(*, lost_turn_s: float) -> float:
     return _KEEP_SLOT_FACTOR * lost_turn_s
 
 
-def may_move(*, has_moved: bool) -> bool:
-    """Rule 2: return whether a write with its lock may move to a free slot elsewhere. Moving loses its turn for the key."""
-    return not has_moved
+def is_last_resort(*, moves: int, lost_turn_s: float, lock_wait_left_s: float) -> bool:
+    """Rule 5: return whether a write that has moved keeps its slot, because it moves too often or has time for only one turn."""
+    return moves > _FREE_MOVES_MAX or lock_wait_left_s < 2 * lost_turn_s

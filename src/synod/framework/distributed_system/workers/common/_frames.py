@@ -187,13 +187,15 @@ class Head(NamedTuple):
 class Failure(NamedTuple):
     """An exception of a handler, as text. `type_names` has the name of its class, and then those of the base classes.
 
-    With `is_refusal`, the request's value did not fit, and the handler was not called.
+    With `is_refusal`, the request's value did not fit, and the handler was not called. `in_a_row` counts the failures of the
+    operation on this worker since its last success, for all callers. A worker of 0.11.0 does not count them.
     """
 
     type_names: list[str]
     message: str
     traceback: str
     is_refusal: bool = False
+    in_a_row: int = 0
 
     def encode(self) -> bytes:
         """Return the payload of FAILED."""

@@ -8,6 +8,7 @@ Its modules, from the outside in:
     `_shared`      what that worker's connections share
     `_connection`  one caller's connection
     `_exchange`    one request on it: take a slot, lock the key, and run
+    `_hung`        logs the handlers that seem to hang
     `_statistics`  counts the requests for operators
     `_runner`      calls the handler in a thread or a task
 """

@@ -18,6 +18,7 @@ from synod.framework.distributed_system.direct_writes import Verdict
 from synod.framework.distributed_system.locks import HeldLock, Refusal
 from synod.framework.distributed_system.workers.common import (
     GRACE_S,
+    LARGE_BYTES,
     PAYLOAD_BYTES_MAX,
     RESULT_HEAD,
     SILENT_S,
@@ -43,8 +44,6 @@ from ._runner import Ending
 from ._shared import Decline, Shared
 
 _log = logging.getLogger("synod.service")
-
-_HUNG_S: Final = 60.0
 
 _NO_THREAD_S: Final = 1.0
 """How long a worker declines all claims after it could not start a thread."""
@@ -85,7 +84,6 @@ class Exchange:
         self._run: Invocation | None = None
         self._slot_wait: asyncio.Timeout | None = None  # of a write that has its lock
         self._may_save = False
-        self._hung_at = math.inf
 
     def _slots_to_borrow(self, claim: Frame) -> tuple[Slots, Slots]:
         """A handler lends its slot only to a request for the same slots, because others would exceed their `concurrency`."""
@@ -160,9 +158,6 @@ class Exchange:
         if run.has_lost_lock():  # the handler may hang, and its caller's further writes to the key wait for this one
             run.abandon()
             self._channel.send_last(Kind.LOCK_LOST, b"")
-        elif self._loop.time() >= self._hung_at:
-            self._hung_at = math.inf
-            self._report_hung_write(run)
         has_session = self._caller_hash in self._worker.registry.directory.caller_hashes
         if run.permit is not None and run.permit.is_awaited and not has_session:
             run.permit.decide(is_granted=False)  # a frozen caller keeps the slot only as long as its session
@@ -170,9 +165,12 @@ class Exchange:
     # -- the steps ------------------------------------------------------------------------------------
 
     async def serve(self) -> None:
-        """Serve the claim. Its last frame leaves when the slot and the lock are free again."""
+        """Serve the claim. Its last frame leaves when the lock is free again, and a small one when the slot is free too."""
         try:
             last = await self._process()
+            if last is not None and sum(map(len, last.parts)) >= LARGE_BYTES:
+                await self._send_large(last)
+                return
         finally:
             self.on(Event.ENDED)
             run, self._run = self._run, None
@@ -180,6 +178,14 @@ class Exchange:
                 await self._release(run.lock, run)
         if last is not None:
             self._channel.send(last.kind, *last.parts)
+
+    async def _send_large(self, last: Ending) -> None:
+        """Release the lock, and keep the slot until the frame has left. A frozen caller keeps it only for `SILENT_S`."""
+        self.on(Event.RESULT_IS_LARGE)
+        if self._run is not None and self._run.lock is not None:
+            await self._release(self._run.lock, self._run)
+        self._channel.send(last.kind, *last.parts)
+        await self._channel.wait_until_sent(SILENT_S)
 
     async def _process(self) -> Ending | None:
         """Take the steps of the protocol, and return the last frame. Return None if the caller did not need the slot."""
@@ -280,6 +286,8 @@ class Exchange:
     async def _retake_slot(self, key: Key, *, turn_s: float) -> None:
         """Wait for a slot while holding a key's lock, or decline."""
         wait_s = slot_wait_s(turn_s=turn_s, lock_timeout_s=self._worker.lock_timeout_s)
+        if not self._slots.free:
+            self.on(Event.SLOTS_ARE_TAKEN)
         try:
             async with asyncio.timeout(wait_s) as self._slot_wait:
                 with self._worker.locks.watching_waiters(key, self._note_waiter):
@@ -304,7 +312,6 @@ class Exchange:
         handling = self._start_handler(run, value)
         self.on(Event.HANDLER_STARTED)
         began = self._loop.time()
-        self._hung_at = math.inf if run.lock is None else began + _HUNG_S
         worker.runs[run.id] = run
         try:
             ending = await handling
@@ -330,7 +337,8 @@ class Exchange:
         worker.statistics.count(run.operation, ERROR, ended - granted_at, failure.type_names[0])
         level = logging.INFO if self._channel.is_open else logging.WARNING  # without a caller, nobody else is told
         _log.log(level, "the handler for %r has failed:\n%s", run.head.key, failure.traceback)
-        return ending
+        in_a_row = worker.statistics.failures_in_a_row(run.operation)
+        return Ending(Kind.FAILED, [failure._replace(in_a_row=in_a_row).encode()])
 
     def _start_handler(self, run: Invocation, value: memoryview) -> asyncio.Future[Ending]:
         try:
@@ -357,17 +365,6 @@ class Exchange:
         while locks.begin_release(lock, run) is not None:
             pass
         await locks.release(lock)
-
-    def _report_hung_write(self, run: Invocation) -> None:
-        assert run.head.key is not None
-        _log.warning(
-            "the handler for %r has held its key for %g s, so other writes to the key wait. If it hangs, free the key "
-            "with `synod locks --break %s`, which refuses its further writes. It is here:\n%s",
-            run.head.key,
-            _HUNG_S,
-            self._worker.locks.path_of(run.head.key),
-            run.stack().rstrip(),
-        )
 
 
 async def _give_back_after(loan: Slots, slots: Slots) -> None:

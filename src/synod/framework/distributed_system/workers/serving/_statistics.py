@@ -74,6 +74,10 @@ class Statistics:
             others = [(name, at) for name, at in counted.causes.items() if name != cause]
             counted.causes = dict([*others, (cause, self._now())][-CAUSES_MAX:])
 
+    def failures_in_a_row(self, operation: str | None) -> int:
+        """Return how many requests of an operation have failed since its last success."""
+        return self._by_name[operation].failures_in_a_row
+
     def load(self, running: int) -> WorkerLoad:
         """Return the worker's sums, without the counts of each operation."""
         failed = sum(operation.counts[ERROR] for operation in self._reported)

@@ -35,6 +35,7 @@ from synod.framework.key_locks import TRY_S
 from synod.runtime.version import __version__
 
 from ._connection import Connection
+from ._hung import HungHandlers
 from ._runner import HandlerRunner
 from ._shared import Shared
 from ._statistics import Statistics
@@ -162,11 +163,13 @@ class Worker:
         self._cleanup.callback(start_loop(self._cell, what, run).cancel)
 
     async def _tick_forever(self) -> None:
-        """Drive the timeouts and heartbeats of all connections."""
+        """Drive the timeouts and heartbeats of all connections, and look for handlers that hang."""
+        hung_handlers, now = HungHandlers(), asyncio.get_running_loop().time
         while True:
             await asyncio.sleep(TICK_S)
             for connection in list(self._connections):
                 connection.tick()
+            hung_handlers.tick(self._shared.runs.values(), now())
 
     async def _report_load_forever(self, node: RegistryNode) -> None:
         while True:
