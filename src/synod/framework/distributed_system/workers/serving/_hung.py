@@ -99,7 +99,7 @@ def _report_reads(runs: list[Invocation], *, age_s: float) -> None:
     oldest = runs[0]
     _log.warning(
         "the handler of a read%s has run for %.0f s%s.%s If it hangs, only a restart of this worker frees its slot, so give "
-        "its calls a timeout. It is here:\n%s",
+        "whatever it waits for a timeout. It is here:\n%s",
         "" if oldest.operation is None else f" of the operation {oldest.operation!r}",
         age_s,
         ", and its caller has given up" if oldest.is_abandoned else "",
