@@ -48,7 +48,7 @@ _log = logging.getLogger("synod.service")
 _NO_THREAD_S: Final = 1.0
 """How long a worker declines all claims after it could not start a thread."""
 
-_WRONG_WORKER_S: Final = 0.05
+_WRONG_WORKER_S: Final = 0.025
 """Slows down a caller with 0.11.0 that tries this worker again and again, while those that have its operation are full."""
 
 
@@ -243,6 +243,9 @@ class Exchange:
         """Decline a request whose operation only other workers have, or else fail it. Only 0.11.0 sends such a request."""
         registry = self._worker.registry
         if any(entry.slots_for(head.path) for entry in registry.entries.values()):
+            await asyncio.sleep(_WRONG_WORKER_S)  # with the slot, which limits the rate of such requests
+            # Then without it. Otherwise two workers stay full of each other's requests, which keep returning to them.
+            self.on(Event.ENDED)
             await asyncio.sleep(_WRONG_WORKER_S)
             raise Decline(f"lacks the operation {head.path!r:.200}")
         if head.is_write:
