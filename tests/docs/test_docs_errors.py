@@ -21,7 +21,7 @@ def errors_below(kind: type[Exception]) -> Iterator[type[Exception]]:
     """The subclasses that a user's program may meet; the commands and the simulator have some of their own."""
     for error in kind.__subclasses__():
         if re.match(
-            r"synod\.(base|client|formats|framework\.(balance|distributed_system|jobs|keys|service|settings|stores))\b",
+            r"synod\.(base|client|formats|framework\.(_errors|balance|distributed_system|jobs|keys|service|settings|stores))\b",
             error.__module__,
         ):
             yield error
@@ -35,9 +35,10 @@ def test_every_error_is_explained() -> None:
     known = {error.__name__: error for error in errors_below(synod.SynodError) if error.__name__[0] != "_"}
     # synod handles these, or callers catch their base class.
     internal = {"UnreadableTable", "LenderLost", "OwnKey", "BadKeyArgument", "OwnerUnreachable", "KeyExpired"}
+    internal |= {"UnfinishedRequest"}  # callers catch its subclasses, or its base class
     assert set(known) - set(name.findall(tables.errors())) == internal
     assert set(name.findall(unknown)) == {
-        key for key, error in known.items() if issubclass(error, synod.OutcomeUnknown)
+        key for key, error in known.items() if issubclass(error, synod.OutcomeUnknown) and key not in internal
     }
 
 
