@@ -166,8 +166,21 @@ def server_loop() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return None
 
 
+_WAKE_S: Final = 1.0
+
+
 def interruptibly(wait: Callable[[float | None], bool], timeout: float | None = None) -> bool:
-    """Wait so that Ctrl-C can interrupt. Like `Event.wait`, the function returns False after its timeout."""
+    """Wait so that Ctrl-C can interrupt. Like `Event.wait`, the function returns False after its timeout.
+
+    The kernel may give a signal to any thread, but only the main thread runs Python's handler. So that thread wakes up regularly.
+    """
+    while timeout is None or timeout > _WAKE_S:
+        if wait(_WAKE_S):
+            return True
+        if timeout is not None:
+            timeout -= _WAKE_S
+        if threading.current_thread() is not threading.main_thread():
+            break
     return wait(timeout)
 
 
