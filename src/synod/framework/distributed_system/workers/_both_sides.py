@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+from typing import Final
 
 from synod.base import hook
 from synod.client._internal import require_accepted
@@ -16,6 +17,8 @@ from synod.framework.distributed_system.requests import RequestDeadline, Request
 from .calling import Call, KnownWorker, Pools, Sender, prepare_call, typed_outcome
 from .common import Registry
 from .serving import OwnWorkers
+
+_NO_SPAN: Final = contextlib.nullcontext()
 
 
 class Workers:
@@ -48,7 +51,7 @@ class Workers:
     def span(self) -> contextlib.AbstractContextManager[object]:
         """Return the OpenTelemetry span that surrounds `prepare` and `send`."""
         if hook.sink is None:
-            return contextlib.nullcontext()
+            return _NO_SPAN
         return hook.sink.client_span("process_request", {"namespace": self._registry.namespace})
 
     def prepare(

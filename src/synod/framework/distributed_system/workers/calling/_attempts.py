@@ -129,10 +129,10 @@ class Attempts:
     async def _in_turn(self) -> RequestOutcome:
         """Let a write wait for this system's earlier writes to its key."""
         head, parent = self._call.head, self._call.parent
-        if head.is_write and self._call.permit is not None:
-            await self._call.permit.require()
         if head.key is None or not head.is_write:
             return await self._try_workers(None)
+        if self._call.permit is not None:
+            await self._call.permit.require()
         if parent is not None:  # a nested write does not wait here, because an earlier write may need its parent's slot
             with parent.locks.waiting_for(head.key, self):
                 return await self._try_workers(None)

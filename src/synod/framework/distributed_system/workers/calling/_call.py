@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from synod.base import LockLost, UserError, hook
 from synod.client._internal import SavePermit, permit_of_caller
 from synod.framework.conversion import MessageType
-from synod.framework.distributed_system.locks import Locks, fences_of_caller
+from synod.framework.distributed_system.locks import NO_FENCES, Locks, fences_of_caller
 from synod.framework.distributed_system.nodes import check_request
 from synod.framework.distributed_system.replicas import NO_VALUE
 from synod.framework.distributed_system.requests import FOREVER_S, Request, RequestDeadline, RequestOutcome, fenced_off
@@ -77,7 +77,7 @@ def prepare_call(
     kind = None if returns is NO_VALUE else result_type(returns)
     fences = fences_of_caller(locks, [key])
     try:
-        held = fences.for_handler(locks)
+        held = [] if fences is NO_FENCES else fences.for_handler(locks)
     except LockLost:
         if is_write:
             return fenced_off(key, fences)

@@ -30,6 +30,8 @@ from ._values import decode_value
 
 _current: Final[ContextVar[Invocation | None]] = ContextVar("synod_invocation", default=None)
 
+_NO_SPAN: Final = contextlib.nullcontext()
+
 
 class Invocation:
     """One request at one worker, from its head to the end of its handler.
@@ -129,7 +131,7 @@ class Invocation:
 
     def _span(self) -> contextlib.AbstractContextManager[object]:
         if hook.sink is None:
-            return contextlib.nullcontext()
+            return _NO_SPAN
         return hook.sink.server_span("handler", {"type": self.head.type, "worker": self._label}, self.head.trace)
 
     def stack(self) -> str:
