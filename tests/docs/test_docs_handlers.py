@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import subprocess
 import sys
 import threading
@@ -122,6 +123,24 @@ def test_accepted_work_is_finished_after_a_kill(victim: str, synod_cell, tmp_pat
         (tmp_path / "proceed").touch()
         words = wait_for(lambda: (response := get(path)) and response.json(), "the result")
         assert words == ["locks", "are", "fenced"]
+
+
+@pytest.mark.slow
+def test_the_task_accepts_the_result_of_its_operation(hosts: str, tmp_path: Path) -> None:
+    """Otherwise the work is saved all the same, but is repeated until the task has used all its attempts."""
+    (tmp_path / "intake.py").write_text(re.sub(r"@app\.task.*\n", "", example(GUIDE, "handler-task")))
+    program = f"""{definitions("search")}
+import asyncio, intake
+
+async def main():
+    async with intake.system:
+        await intake.ingest("faq", "Locks are fenced")
+
+with synod.DistributedSystem(nodes, namespace="docs", handler=operations):
+    asyncio.run(main())
+"""
+    environment = clean_environment(SYNOD_CELL=hosts)
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env=environment, timeout=PATIENCE_S, check=True)
 
 
 async def test_the_handler_stops_after_its_caller_was_canceled() -> None:
