@@ -119,7 +119,8 @@ async def test_the_operations_of_all_workers_are_added_up(tmp_path):
 
 async def test_a_replica_exports_the_counts_of_each_worker(tmp_path):
     """A sum would fall when a worker exits. The second namespace has a chroot, and a name that needs escaping."""
-    odd = {"instances/a@1": ENTRY.encode(), "loads/a@1": WorkerLoad(operations=[SEARCH._replace(name='"\n')]).encode()}
+    load = WorkerLoad(operations=[SEARCH._replace(name='"\n')])
+    odd = {"instances/a%2F7@1": ENTRY.encode(), "loads/a%2F7@1": load.encode()}
     async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
         await register(cell, OPERATIONS, DOCS)
         await register(cell, odd, "/app" + PICS)
@@ -127,7 +128,7 @@ async def test_a_replica_exports_the_counts_of_each_worker(tmp_path):
         total = await scraped(running)
         assert total("synod_operation_requests_total", process="b@2", operation="ingest", outcome="error") == 10
         assert total("synod_operation_requests_total", service="system:docs", outcome="client_error") == 8
-        assert total("synod_operation_requests_total", chroot="/app", operation='"\n') == 100
+        assert total("synod_operation_requests_total", chroot="/app", process="a/7@1", operation='"\n') == 100
         assert [total("synod_operation_seconds_bucket", operation="ingest", le=le) for le in ("25.0", "60.0")] == [
             0,
             40,

@@ -6,6 +6,7 @@ The samples keep the workers apart, for the reason that `_traffic` gives.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from urllib.parse import unquote
 
 from synod.formats.state import OPERATION_BOUNDS_S, OperationCounts, WorkerLoad, WorkerRegistry
 
@@ -48,8 +49,9 @@ async def worker_samples(view: AuthorizedView, namespaces: Iterable[Document]) -
         registry = WorkerRegistry(f"{text(view.chroot)}{chroot}{text(STATE)}/{name}/workers")
         for worker in namespace["workers"]:
             load = view.record(f"{registry.loads}/{worker['name']}".encode(), WorkerLoad.decode)
+            process = unquote(worker["name"])  # begins with the name that `synod services` shows
             for operation in load.operations if load else ():
-                labels = label_text(of_namespace | {"process": worker["name"], "operation": operation.name})
+                labels = label_text(of_namespace | {"process": process, "operation": operation.name})
                 requests += outcome_samples("synod_operation_requests", labels, operation.total)
                 seconds += latency_samples("synod_operation_seconds", labels, operation.total, OPERATION_BOUNDS_S)
             await time_slice.checkpoint()
