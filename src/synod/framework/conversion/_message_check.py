@@ -4,6 +4,7 @@
     -----------------------------------  ------------------------------------------------------------------------
     plain data                           any type that accepts it. Text and bytes stay apart, and no integer is rounded
     a date, a set, an enum and the like  the same kind, and a time in the same zone
+    a number of an enum, a named tuple   without its names, or with the same names in the same places
     a model                              any class with those fields, unless that is its base, or the type names its own
     an item, or a key                    itself: a set or a dict must not merge two of them
 
@@ -54,6 +55,8 @@ class ArrivalCheck:
             return
         value = without_root(value)
         self._check_kind(shape, value, place)
+        if shape is not None:
+            _check_names(shape, value, place)
         kind = kind_of(value.__class__)
         if kind == "secret":
             content = shape["content"] if shape is not None and shape["is"] == "secret" else shape
@@ -153,6 +156,28 @@ def _may_ignore(cls: type, key: str, item: object, shape: Shape) -> bool:
         or config.get("extra") == "ignore"
         or key in getattr(cls, "model_computed_fields", ())  # `model_dump` includes these
     )
+
+
+def _check_names(shape: dict[str, Any], value: Any, place: Place) -> None:
+    """A number or a position may mean something else in the receiver's class."""
+    if isinstance(value, enum.Enum) and type(value.value) is int:
+        cls = type(value)
+        received = {member.value for member in (value if isinstance(value, enum.Flag) else [value])}
+        for name, number in shape.get("numbers", {}).items():
+            if number in received and cls.__members__.get(name) is not cls(number):
+                raise Mismatch(
+                    place,
+                    f"this {name} would arrive as {cls.__name__}.{cls(number).name}. Give each member the same number "
+                    "on both sides, and keep an old name as an alias",
+                )
+    elif isinstance(value, tuple):
+        for sent, field in zip(shape.get("names", ()), getattr(value, "_fields", ()), strict=False):
+            if sent != field:
+                raise Mismatch(
+                    (*place, sent),
+                    f"this field would arrive as {type(value).__name__}.{field}. Give the named tuple the same fields "
+                    "on both sides, or use a dataclass",
+                )
 
 
 def _check_scalar(form: object, value: Any, place: Place) -> None:

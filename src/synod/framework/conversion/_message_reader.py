@@ -96,7 +96,9 @@ class Reader:
         return self._named[kind]
 
     def _union(self, options: tuple[Any, ...], where: Place) -> Read:
-        members = [self._plan(option, where) for option in options if option is not types.NoneType]
+        kinds = [option for option in options if option is not types.NoneType]
+        members = [self._plan(kind, where) for kind in kinds]
+        names = [kind.__name__ if isinstance(kind, type) else None for kind in kinds]
         allows_none = len(members) < len(options)
 
         def read(form: Any, shape: Shape, place: Place) -> Any:
@@ -105,7 +107,10 @@ class Reader:
             if len(members) == 1:
                 return members[0](form, shape, place)
             values, errors = [], []
-            for member in members:
+            # Only its own class can take a model. Trying the others would double the work at each level of a tree.
+            sent = shape["classes"][0] if shape is not None and shape["is"] == "model" else ""
+            namesakes = [member for member, name in zip(members, names, strict=True) if name == sent]
+            for member in namesakes or members:
                 try:
                     values.append(member(form, shape, place))
                 except Mismatch as error:
@@ -118,7 +123,7 @@ class Reader:
 
     def _rank(self, form: Any, shape: Shape, value: object) -> tuple[object, ...]:
         """Prefer the member of a union that is unchanged, then the one of the sent class, and then the most similar one."""
-        if shape is None or shape["is"] in PLAIN_KINDS:
+        if shape is None or (shape["is"] in PLAIN_KINDS and "classes" not in shape):
             is_sent_class = type(value) is type(form)
         else:
             is_sent_class = type(value).__name__ == shape.get("classes", [shape["is"]])[0]

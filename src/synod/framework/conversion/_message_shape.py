@@ -6,8 +6,10 @@ A shape is JSON. It is None for a part that is plain data throughout, and otherw
     ----------------------------  ---------------------------------------------------------------------------------
     "model"                       `classes`: the names of its class and bases. `fields`: the shape of each field.
                                   `defaults`: the JSON of the constant defaults
-    "enum"                        `classes`
-    "list", "set", "deque"        `items`: the distinct shapes of the items. With several, `order` has each item's index
+    "enum"                        `classes`. `numbers`: the integer for each name that the value may stand for
+    "plain"                       the same two, if it is an enum that is also plain data, such as an `IntEnum`
+    "list", "set", "deque"        `items`: the distinct shapes of the items. With several, `order` has each item's index.
+                                  `names`: the fields of a named tuple
     "dict"                        `items` and `order`, and `keys`, which has the same two members for the keys
     "secret"                      `content`
     "datetime", "time"            `zone`, if it has a named zone
@@ -91,6 +93,8 @@ def shape_of(value: Any, place: Place) -> Shape:
         return None
     value = without_root(value)
     cls: type = type(value)
+    if isinstance(value, enum.Enum):
+        return _of_enum(cls, value if isinstance(value, enum.Flag) else [value])
     match kind := kind_of(cls):
         case "plain":
             return None
@@ -99,14 +103,14 @@ def shape_of(value: Any, place: Place) -> Shape:
             fields |= getattr(value, "__pydantic_extra__", None) or {}
             shapes = {key: shape for key, item in fields.items() if (shape := shape_of(item, (*place, key)))}
             return _of_class(cls) | {"fields": shapes}
-        case "enum":
-            return _of_class(cls)
         case "secret":
             return {"is": kind, "content": shape_of(value.get_secret_value(), place)}
         case "dict":
             keys = _merged(_of_key(key, place) for key in value)
             items = _of_items(value.values(), place)
             return {"is": kind, "keys": keys, **items} if any(keys["items"]) or any(items["items"]) else None
+        case "list" if hasattr(cls, "_fields"):
+            return {"is": kind, "names": list(value._fields), **_of_items(value, place)}
         case "list" | "set" | "deque":
             items = _of_items(in_sent_order(value) if kind == "set" else value, place)
             return {"is": kind, **items} if kind != "list" or any(items["items"]) else None
@@ -120,6 +124,11 @@ def shape_of(value: Any, place: Place) -> Shape:
 def in_sent_order(members: Iterable[object]) -> list[object]:
     """Return the members of a set in the order of their form."""
     return sorted(members, key=lambda member: form_text(dump(member, keeps_bytes=True)))
+
+
+def _of_enum(cls: type, members: Iterable[enum.Enum]) -> dict[str, Any]:
+    """A text speaks for itself, but `enum.auto` renumbers the members when one is inserted."""
+    return _of_class(cls) | {"numbers": {member.name: member.value for member in members if type(member.value) is int}}
 
 
 def _of_key(key: object, place: Place) -> Shape:
@@ -215,7 +224,7 @@ def shape_of_type(annotation: object, outer: tuple[type, ...] = ()) -> dict[str,
     if kind in PLAIN or kind in _SCALARS or kind is bytes:
         return {"is": kind.__name__}
     if issubclass(kind, enum.Enum):
-        return _of_class(kind) if kind_of(kind) == "enum" else {"is": "plain"}
+        return _of_enum(kind, kind)
     if is_model(kind):
         model: Any = kind
         fields = {field.keys[0]: shape_of_type(field.annotation, (*outer, kind)) for field in stored_fields(kind)}

@@ -378,6 +378,61 @@ def test_a_result_may_gain_a_field_but_not_rename_one(base):
         received(renamed(gross=5), old, is_result=True)
 
 
+def places_of(ours, theirs):
+    """Return pairs of a value and a receiver's type, with a value in each place that has its own path."""
+    records = [
+        (record("Box", base, item=type(ours))(item=ours), record("Box", base, item=theirs))
+        for base in ("dataclass", "model")
+    ]
+    return [(ours, theirs), ([ours], list[theirs]), ({ours: 1}, dict[theirs, int]), *records]
+
+
+@pytest.mark.parametrize("base", [enum.Enum, enum.IntEnum, enum.Flag, enum.IntFlag])
+def test_an_enum_may_grow_but_not_renumber_its_members(base):
+    paid = base("Status", "OPEN PAID").PAID
+    for value, kind in places_of(paid, base("Status", "NEW OPEN PAID")):
+        with pytest.raises(Mismatch, match=r"this PAID would arrive as Status\.OPEN"):
+            received(value, kind)
+    for members in ("OPEN PAID SENT", {"OPEN": 1, "SETTLED": 2, "PAID": 2}):
+        for value, kind in places_of(paid, base("Status", members)):
+            assert ": 2>" in repr(received(value, kind))
+
+
+def test_a_named_tuple_may_not_reorder_its_fields():
+    place = collections.namedtuple("Place", "lat lon")(1, 2)  # noqa: PYI024
+    for value, kind in places_of(place, collections.namedtuple("Place", "lon lat")):  # noqa: PYI024
+        with pytest.raises(Mismatch, match=r"lat: this field would arrive as Place\.lon"):
+            received(value, kind)
+    assert received(place, list[int]) == decode_value(payload_of(place)) == [1, 2]
+
+
+def test_a_union_takes_the_enum_that_was_sent_as_plain_data():
+    urgency, state = enum.IntEnum("Urgency", "LOW"), enum.IntEnum("State", "OPEN")
+    sent = [urgency.LOW, state.OPEN, 1, Language.GERMAN, "de"]
+    assert repr(received(sent, list[int | str | urgency | state | Language])) == repr(sent)
+    assert repr(received(sent, list[Any])) == "[1, 1, 1, 'de', 'de']"
+
+
+@dataclasses.dataclass
+class Sum:
+    left: Sum | Product | int
+
+    def __post_init__(self):
+        pass
+
+
+@dataclasses.dataclass
+class Product:
+    left: Sum | Product | int
+
+
+def test_a_tree_of_unions_is_read_once(monkeypatch):
+    tree, built = Product(Product(Product(1))), []
+    monkeypatch.setattr(Sum, "__post_init__", lambda self: built.append(self))  # noqa: PLW0108
+    assert received(tree, Sum | Product) == tree
+    assert not built
+
+
 def test_a_model_can_declare_what_happens_to_further_fields():
     def model(extra):
         return pydantic.create_model("Event", __config__={"extra": extra}, id=int)

@@ -7,13 +7,14 @@ Bytes and long strings travel as *attachments* behind the JSON, where they need 
     4 bytes each    their lengths
     the JSON        in UTF-8. `NaN` stands for the next attachment as bytes, and `Infinity` for the next one as UTF-8 text
     the attachments
-    the notes       only of a converted value: what its parts were. See `_types`. A reader of plain data ignores them
+    the notes       what the parts were, where JSON does not show it. See `_types`. A reader of plain data ignores them
 
 A value cannot contain those two constants itself, because they are not JSON. So no user's data can be mistaken for a placeholder.
 """
 
 from __future__ import annotations
 
+import enum
 import json
 import math
 import struct
@@ -21,6 +22,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from synod.base import UserError
+from synod.framework.conversion import notes_of_plain
 
 VALUE_BYTES_MAX: Final = 32 << 20
 
@@ -65,6 +67,7 @@ class _Attachments(list[bytes]):
     """The attachments of a value. `walked_bytes` counts them and the short strings, so it is less than the payload's size."""
 
     walked_bytes = 0
+    has_names = False  # whether the walk has met an enum or a named tuple
 
 
 def encode_value(value: object, called: str, notes: bytes = b"") -> list[bytes]:
@@ -85,6 +88,8 @@ def encode_value(value: object, called: str, notes: bytes = b"") -> list[bytes]:
         raise _too_large(called, f"at least {attachments.walked_bytes:,}") from None
     except (ValueError, RecursionError) as error:  # a lone surrogate, or an integer with thousands of digits
         raise UserError(f"{called} is not JSON data or bytes: {error}. {_ADVICE}") from None
+    if attachments.has_names and not notes:
+        notes = notes_of_plain(value)
     return encode_json(text, called, notes, attachments)
 
 
@@ -109,6 +114,8 @@ def _detach(value: object, attachments: _Attachments, outer_ids: tuple[int, ...]
     """Check a value, and return a copy that has placeholders. What they stand for is appended to `attachments`."""
     if attachments.walked_bytes > ENCODED_BYTES_MAX:
         raise _TooLarge
+    if isinstance(value, enum.Enum) or (isinstance(value, tuple) and hasattr(value, "_fields")):
+        attachments.has_names = True
     if isinstance(value, str):
         attachments.walked_bytes += len(value)
         if len(value) < _LONG_TEXT_CHARS:
