@@ -222,6 +222,9 @@ class Reader:
     def _typed_dict(self, kind: Any, hints: dict[str, Any], where: Place) -> Read:
         parts = {name: self._plan(hint, (*where, name)) for name, hint in hints.items()}
         required = [name for name, hint in hints.items() if _is_required(hint, default=name in kind.__required_keys__)]
+        extra_items = getattr(kind, "__extra_items__", None)  # from Python 3.15 on, like `closed`
+        read_extra = self._plan(Any if extra_items is getattr(typing, "NoExtraItems", None) else extra_items, where)
+        is_closed = getattr(kind, "__closed__", False)
 
         def read(form: Any, shape: Shape, place: Place) -> Any:
             if type(form) is not dict:
@@ -229,10 +232,11 @@ class Reader:
             for name in required:
                 if name not in form:
                     raise Mismatch((*place, name), "Field required")
+            if is_closed and (extras := form.keys() - parts.keys()):
+                raise Mismatch((*place, min(extras)[:100]), f"{kind.__name__} has no such key")
             shapes = entry_shapes(form, shape)
             return {
-                name: parts[name](item, shapes.get(name), (*place, name)) if name in parts else item
-                for name, item in form.items()
+                name: parts.get(name, read_extra)(item, shapes.get(name), (*place, name)) for name, item in form.items()
             }
 
         return read

@@ -87,7 +87,7 @@ def shape_of(value: Any, place: Place) -> Shape:
     """Return the shape of a value that `dump` has accepted.
 
     Raises:
-        Mismatch: the value has a time or a duration that no receiver can rebuild.
+        Mismatch: the value has a time, a duration or an iterator that no receiver can rebuild.
     """
     if type(value) in PLAIN or is_lazy_text(value):
         return None
@@ -116,6 +116,8 @@ def shape_of(value: Any, place: Place) -> Shape:
             return {"is": kind, **items} if kind != "list" or any(items["items"]) else None
         case "datetime" | "time":
             return _of_time(value, kind, place)
+        case "object" if isinstance(value, Iterator):  # pydantic makes one of a field of type `Iterable`
+            raise Mismatch(place, "this iterator can be read only once. Make it a list, and annotate it as one")
         case "timedelta" if value.days == dt.timedelta.max.days or dt.timedelta(seconds=value.total_seconds()) != value:
             raise Mismatch(place, "this duration is too long to keep its microseconds")
     return {"is": kind}

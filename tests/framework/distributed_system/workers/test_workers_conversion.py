@@ -10,7 +10,7 @@ import socket
 import sys
 import tracemalloc
 import uuid
-from collections.abc import Callable, Sized
+from collections.abc import Callable, Iterable, Sized
 from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
 from zoneinfo import ZoneInfo
@@ -428,9 +428,30 @@ class Product:
 
 def test_a_tree_of_unions_is_read_once(monkeypatch):
     tree, built = Product(Product(Product(1))), []
-    monkeypatch.setattr(Sum, "__post_init__", lambda self: built.append(self))  # noqa: PLW0108
+    monkeypatch.setattr(Sum, "__post_init__", lambda self: built.append(self))
     assert received(tree, Sum | Product) == tree
     assert not built
+
+
+def test_an_iterator_in_a_model_is_refused_instead_of_arriving_empty():
+    kind = record("Batch", "model", items=Iterable[int])
+    with pytest.raises(synod.UserError, match=r"value\.items: this iterator"):
+        received(kind(items=[1, 2]), kind)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="these options are new in Python 3.15")
+def test_a_typed_dictionary_can_limit_its_further_keys():
+    class Closed(TypedDict, closed=True):
+        id: int
+
+    class Counts(TypedDict, extra_items=PositiveInt):
+        id: int
+
+    for kind, good in ((Closed, {"id": 1}), (Counts, {"id": 1, "more": 1}), (Options, {"due": DAY, "more": 0})):
+        assert received(good, kind) == good
+    for kind in (Closed, Counts):
+        with pytest.raises(Mismatch, match=r"value\.more"):
+            received({"id": 1, "more": 0}, kind)
 
 
 def test_a_model_can_declare_what_happens_to_further_fields():

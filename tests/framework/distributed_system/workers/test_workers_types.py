@@ -69,6 +69,20 @@ def payment(key, value):
     return Request("write", key, value, path="pay")
 
 
+def test_a_union_of_requests_and_a_bound_name_types_too():
+    def either(request: Request[int] | Request[Payment], _system):
+        return type(request.value).__name__
+
+    def bound[Kind: Payment](request: Request[Kind], _system):
+        return type(request.value).__name__
+
+    with open_system({"either": either, "bound": bound}) as system:
+        for path in ("either", "bound"):
+            assert system.process_request(Request("read", value={"amount": 1}, path=path)).value == "Payment"
+            with pytest.raises(synod.UserError, match=r"value\.amount"):
+                system.process_request(Request("read", value={"amount": 0}, path=path))
+
+
 def test_a_value_and_a_result_get_their_types(system):
     assert system.process_request(payment("ann", Payment(amount=5)), returns=Receipt).value == Receipt(5, DAY, b"\xff")
     plain = system.process_request(payment("ann", {"amount": 2})).value

@@ -107,12 +107,11 @@ class HandlerTypes:
                 "resolved. Define or import its types at module level, outside `if TYPE_CHECKING:`, and before you "
                 "open the system."
             )
-        for option in alternatives(annotation):
-            if typing.get_origin(option) is Request:
-                kind = typing.get_args(option)[0]
-                is_open = kind is Any or kind is object or isinstance(kind, typing.TypeVar)
-                return None if is_open else MessageType(kind, "value", is_result=False)
-        return None
+        named = [typing.get_args(one)[0] for one in alternatives(annotation) if typing.get_origin(one) is Request]
+        kinds = [(kind.__bound__ or Any) if isinstance(kind, typing.TypeVar) else kind for kind in named]
+        if not kinds or any(kind is Any or kind is object for kind in kinds):
+            return None
+        return MessageType(typing.Union[*kinds], "value", is_result=False)
 
     @functools.cached_property
     def _gives(self) -> MessageType:
