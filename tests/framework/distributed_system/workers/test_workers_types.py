@@ -144,7 +144,7 @@ def test_an_unsupported_returns_runs_nothing(system, returns):
 @pytest.mark.parametrize("returns", [Payment, None, dict[str, Any]], ids=repr)
 def test_a_result_that_does_not_fit_is_not_reported_as_unapplied(system, returns):
     key = f"dan/{returns}"
-    with pytest.raises(synod.HandlerFailed, match="has run, but its result does not fit"):
+    with pytest.raises(synod.HandlerFailed, match=r"has run, but its result does not fit.* as plain data\.\Z"):
         system.process_request(payment(key, {"amount": 1}), returns=returns)
     assert system.read(key) == 1
 

@@ -26,6 +26,8 @@ def typed_outcome(key: Key, call: Call | RequestOutcome, outcome: RequestOutcome
         value = decode_typed(payload, call.returns)
     except Mismatch as error:
         failed = HandlerFailed(str(outcome.node), ("TypeError", "Exception", "BaseException"), str(error), str(error))
-        failed.args = (f"the handler on {outcome.node} has run, but its result does not fit `returns`: {error}.",)
+        fault = f"the handler on {outcome.node} has run, but its result does not fit `returns`: {error}."
+        failed.args = (f"{fault} Without `returns`, you get the result as plain data.",)
+        failed.__notes__.clear()  # the note is for a worker's traceback
         raise failed from None
     return RequestOutcome(handled=True, value=value, node=outcome.node, fencing_token=outcome.fencing_token)
