@@ -24,6 +24,7 @@ from synod.runtime.must_await import CoroutineFunction, UnawaitedCall
 from synod.wire import ERR_NO_NODE, OK, OP_ERROR, VERSION_ANY, Check, Create, Delete, Multi, Reader, Request, SetData
 
 from ._acquisition import Held
+from ._clock import loop_here
 from ._error_messages import refused
 from ._fences import BlockFence, fences_around, has_fences
 from ._save_permit import SavePermit, permit_of_caller
@@ -88,6 +89,8 @@ def for_program(run: _Run) -> Callable[[Method], Method]:
 def fenced(cell: Cell, start: Start[T]) -> Start[T]:
     """Return a function like `start`, whose writes depend on the locks that the caller has now, and on its `SavePermit`."""
     if (permit := permit_of_caller()) is not None:
+        if cell._loop is not loop_here():  # noqa: SLF001 -- a blocking client
+            permit.grant_if_in_own_thread()
         start = functools.partial(_run_with_permit, permit, start)
     if not has_fences():
         return start

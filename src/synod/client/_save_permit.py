@@ -6,12 +6,16 @@ whatever the network loses. A notice without a response could itself be lost.
 
 Like a fence, the permit reaches the handler's tasks and the jobs that it gives to a thread pool. It covers the writes through any
 client or system of the process.
+
+An `async def` handler that makes a blocking call stops the event loop that would receive the response. Such a call only sends the
+notice: see `before_blocking_save`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import threading
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final
@@ -26,13 +30,18 @@ _current: Final[ContextVar[SavePermit | None]] = ContextVar("synod_save_permit",
 class SavePermit:
     """Of one running handler. Create it on the worker's event loop, where `ask` is called and `decide` must be.
 
+    Args:
+        session_s: the worker's session timeout. A write on another event loop waits no longer, because the handler may
+            be blocking the worker's loop until that write has ended.
+
     Attributes:
         is_granted: None until the decision.
     """
 
-    def __init__(self, ask: Callable[[], None]) -> None:
+    def __init__(self, ask: Callable[[], None], *, session_s: float) -> None:
         self.is_granted: bool | None = None
         self._ask, self._loop, self._pid = ask, asyncio.get_running_loop(), os.getpid()
+        self._thread_id, self._session_s = threading.get_ident(), session_s
         self._has_asked = False
         self._waiting: dict[asyncio.Future[None], None] = {}
 
@@ -58,17 +67,38 @@ class SavePermit:
             for turn in self._waiting:
                 _wake(turn)
 
+    def grant_if_in_own_thread(self) -> None:
+        """If this is the thread of the worker's event loop, ask the caller, and do not wait for the response."""
+        if self.is_granted is None and threading.get_ident() == self._thread_id:
+            self._ask_once()
+            self.decide(is_granted=True)
+
     async def require(self) -> None:
         """Wait for the caller's agreement, on any event loop, or raise `NotApplied`."""
         if asyncio.get_running_loop() is self._loop:
             await self._wait()
         elif self.is_granted is None:
-            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._wait(), self._loop))
+            await self._wait_on_other_loop()
         if not self.is_granted:
             raise NotApplied(
                 "nothing was saved, because this read lost its caller before its first save, and may be repeated on "
                 "another worker. To save nevertheless, send it with idempotent=True or False."
             )
+
+    async def _wait_on_other_loop(self) -> None:
+        try:
+            async with asyncio.timeout(self._session_s):
+                await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._wait(), self._loop))
+        except TimeoutError:
+            raise NotApplied(
+                f"nothing was saved, because this read got no response from its caller within {self._session_s:g} s. If "
+                "an `async def` handler waits for a thread, it must await that thread, as with `asyncio.to_thread`."
+            ) from None
+
+    def _ask_once(self) -> None:
+        if not self._has_asked:
+            self._has_asked = True
+            self._ask()
 
     async def _wait(self) -> None:
         turn: asyncio.Future[None] = self._loop.create_future()
@@ -76,9 +106,8 @@ class SavePermit:
         try:
             if self.is_granted is not None:
                 self._loop.call_soon(_wake, turn)
-            elif not self._has_asked:
-                self._has_asked = True
-                self._ask()
+            else:
+                self._ask_once()
             await turn
         finally:
             del self._waiting[turn]
@@ -93,3 +122,9 @@ def permit_of_caller() -> SavePermit | None:
     """Return the permit that a write of the calling task or thread must wait for, if there is one."""
     permit = _current.get()
     return permit if permit is not None and permit.holds_back else None
+
+
+def before_blocking_save() -> None:
+    """Call this in a thread that is about to block for a write. Otherwise an `async def` handler would wait for itself."""
+    if (permit := permit_of_caller()) is not None:
+        permit.grant_if_in_own_thread()

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar
 
-from synod.client._internal import BlockingContext, arguments
+from synod.client._internal import BlockingContext, arguments, before_blocking_save
 
 from ._barrier import Barrier, DoubleBarrier
 from ._counter import Counter
@@ -281,6 +281,7 @@ class BlockingQueue:
             Unavailable: The timeout passed while the cell was unreachable or had not confirmed a claim. There may be
                 items, but nothing is claimed.
         """
+        before_blocking_save()
         taken: list[QueueItem] = []
 
         async def take() -> QueueItem | None:

@@ -40,6 +40,7 @@ from synod.client._internal import (
     arguments,
     directories,
     fenced_write,
+    permit_of_caller,
     require_accepted,
     start_task,
     waiting,
@@ -230,6 +231,8 @@ class Queue:
                 items, but nothing is claimed.
         """
         timeout = arguments.seconds_or_none(timeout)
+        if (permit := permit_of_caller()) is not None:  # a repeated read would consume a second item
+            await permit.require()
         claims = _Claims(self._cell)
         waits = timeout is None or timeout > 0
         try:

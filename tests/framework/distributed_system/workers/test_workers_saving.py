@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -18,6 +19,11 @@ async def charge(system):
     await system.update("charges", lambda count: count + 1, default=0)
 
 
+async def consume_an_item(system):
+    async with await synod.Queue(system.cell, "/orders").take():
+        pass
+
+
 SAVES = {
     "update": charge,
     "write": lambda system: system.write("charges", 1),
@@ -27,6 +33,10 @@ SAVES = {
     "task": lambda system: asyncio.create_task(charge(system)),
     "nested write": lambda system: system.process_request(Request("write", "k", path="inner")),
     "nested read": lambda system: system.process_request(Request("read", path="inner"), idempotent=True),
+    "nested read that saves elsewhere": lambda system: system.process_request(
+        Request("read", value="saves elsewhere", path="inner"), idempotent=False
+    ),
+    "queue": consume_an_item,
 }
 
 
@@ -42,6 +52,7 @@ async def kill_during_a_read(deployment, step, **options):
 
     await deployment.add_workers(2, handler=handler)
     caller = await deployment.caller()
+    await synod.Queue(caller.cell, "/orders").put_all([b"first", b"second"])
     call = asyncio.create_task(result_of(caller.process_request(Request("read", path="outer"), **options)))
     await wait_until(lambda: stepped)
     deployment.workers[deployment.runs_of("outer")[0].worker].kill()
@@ -170,6 +181,55 @@ async def test_a_plain_handler_saves_nothing_after_its_caller_has_vanished(way, 
         assert await worker.process_request(Request("read"))
         assert len(errors) == 1
         assert await worker.read("k") or await worker.cell.exists(f"/{unique}")
+
+
+BLOCKING_SAVES = {
+    "write": lambda other, _: other.write("k", 1),
+    "update": lambda other, _: other.update("k", lambda _: 1),
+    "write_many": lambda other, _: other.write_many({"k": 1}),
+    "cell": lambda other, path: other.cell.create(path),
+    "queue": lambda other, path: synod.BlockingQueue(other.cell, path).take(timeout=0),
+    "nested write": lambda other, _: other.process_request(Request("write", "k")),
+    "nested read": lambda other, _: other.process_request(Request("read")),
+}
+
+
+@pytest.mark.parametrize("way", BLOCKING_SAVES)
+async def test_an_async_handler_saves_through_a_blocking_client_and_is_not_repeated(way, local_hosts, unique):
+    options = {"nodes": NODES, "cell": local_hosts, "namespace": unique}
+    saves = []
+
+    def inner(_request, system):
+        system.write("k", 1)
+
+    async def handler(_request, _system):
+        saves.append(BLOCKING_SAVES[way](other, f"/{unique}"))
+        await asyncio.Event().wait()
+
+    with synod.DistributedSystem(NODES, cell=local_hosts, namespace=f"{unique}-other", handler=inner) as other:
+        async with synod.AsyncDistributedSystem(**options, handler="remote") as caller:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None) as crash, synod.AsyncDistributedSystem(**options, handler=handler):
+                    call = asyncio.create_task(result_of(caller.process_request(Request("read"))))
+                    await wait_until(lambda: saves or call.done())
+                    crash.reschedule(0)  # while the system closes
+            error = await call
+    assert len(saves) == 1
+    assert "had begun to save" in str(error.__notes__)
+
+
+async def test_a_save_in_a_thread_does_not_hang_the_worker_whose_loop_waits_for_it(local_hosts, unique, monkeypatch):
+    monkeypatch.setattr(synod.Cell, "session_timeout_ms", 1_000)
+
+    async def handler(_request, _system):
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(other.write, "k", 1).result()
+
+    with synod.DistributedSystem(NODES, cell=local_hosts, namespace=f"{unique}-other") as other:
+        async with synod.AsyncDistributedSystem(NODES, cell=local_hosts, namespace=unique, handler=handler) as worker:
+            with pytest.raises(synod.HandlerFailed, match="it must await that thread"):
+                await worker.process_request(Request("read"))
+        assert other.read("k") is None
 
 
 @pytest.mark.parametrize("cause", ["none", "timeout", "broken lock"])

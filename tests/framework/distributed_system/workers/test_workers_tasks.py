@@ -39,11 +39,19 @@ async def task_that_calls(deployment, *, attempts):
 
 @pytest.mark.parametrize(
     ("fault", "expected"),
-    [("raise", synod.HandlerFailed), ("crash", synod.service.NodeLost), ("hang", synod.OperationTimeout)],
+    [
+        ("raise", synod.HandlerFailed),
+        ("crash", synod.service.NodeLost),
+        ("hang", synod.OperationTimeout),
+        ("lose the lock", synod.LockLost),
+    ],
 )
 def test_a_handler_that_does_not_succeed_uses_an_attempt(fault, expected, caplog):
     async def test(deployment):
-        async def handle(_request, _system):
+        async def handle(_request, system):
+            if fault == "lose the lock":
+                [holder] = await system.cell.children("/locks/shop/report")
+                await system.cell.delete(f"/locks/shop/report/{holder}")
             if fault == "raise":
                 raise ValueError("the document is damaged")
             if fault == "crash":

@@ -8,7 +8,7 @@
     the key stays locked                           a false outcome              a false outcome
 
 By default, a read is idempotent until its handler asks to save (see `SavePermit`). The handler of a nested read asks through the
-handlers that wait for it. A nested write counts as a save.
+handlers that wait for it. A nested write counts as a save, and so does a nested read with `idempotent=False`.
 
 The request itself may be what crashed its worker. With one repetition, it crashes at most two workers.
 
@@ -24,9 +24,9 @@ import weakref
 from collections import Counter
 from typing import Final
 
-from synod.base import LockLost, NotApplied, OutcomeUnknown, UserError
+from synod.base import NotApplied, OutcomeUnknown, UserError
 from synod.framework.balance import NoEndpoint, Outcome
-from synod.framework.distributed_system.nodes import HandlerFailed, NodeLost, OperationTimeout
+from synod.framework.distributed_system.nodes import HandlerFailed, LockLost, NodeLost, OperationTimeout
 from synod.framework.distributed_system.requests import RequestOutcome
 from synod.framework.distributed_system.workers.common import (
     RESULT_HEAD,
@@ -129,10 +129,10 @@ class Attempts:
     async def _in_turn(self) -> RequestOutcome:
         """Let a write wait for this system's earlier writes to its key."""
         head, parent = self._call.head, self._call.parent
+        if self._call.permit is not None and (head.is_write or self._call.idempotent is False):
+            await self._call.permit.require()
         if head.key is None or not head.is_write:
             return await self._try_workers(None)
-        if self._call.permit is not None:
-            await self._call.permit.require()
         if parent is not None:  # a nested write does not wait here, because an earlier write may need its parent's slot
             with parent.locks.waiting_for(head.key, self):
                 return await self._try_workers(None)

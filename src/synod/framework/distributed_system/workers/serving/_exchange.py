@@ -310,7 +310,7 @@ class Exchange:
         if has_lock and run.has_lost_lock():  # the process was paused
             raise Decline(Reason.TRY_AGAIN)
         if run.head.asks_to_save and not self._may_save:
-            run.permit = SavePermit(self._ask_to_save)
+            run.permit = SavePermit(self._ask_to_save, session_s=worker.registry.cell.session_timeout_ms / 1000)
         worker.on_start(run.head)
         handling = self._start_handler(run, value)
         self.on(Event.HANDLER_STARTED)
