@@ -121,6 +121,24 @@ def test_a_read_still_saves_after_its_caller_has_given_up(leave):
     simulate(test)
 
 
+def test_a_nested_read_still_saves_after_its_timeout():
+    async def handler(request, system):
+        if request.path == "inner":
+            return await charges_late(request, system)
+        with pytest.raises(synod.OperationTimeout):
+            await system.process_request(Request("read", path="inner"), timeout=1)
+        return None
+
+    async def test(deployment):
+        await deployment.add_workers(1, handler=handler)
+        caller = await deployment.caller()
+        assert await caller.process_request(Request("read", path="outer"))
+        await wait_until(lambda: deployment.runs_of("inner")[0].ended, patience_s=60)
+        assert await caller.read("charges") == 1
+
+    simulate(test)
+
+
 def test_writes_that_wait_for_the_caller_keep_their_order():
     async def handler(request, system):
         writes = []

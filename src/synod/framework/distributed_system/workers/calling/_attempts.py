@@ -202,8 +202,10 @@ class Attempts:
                     return None
             return self._outcome_of(await claim.run(self._call.value, self._before_save), worker)
         except asyncio.CancelledError:
-            if asks and (permit is None or permit.is_granted):
-                claim.allow_saving()  # the handler runs on, and nobody repeats it
+            if asks and claim.may_have_started:  # the handler runs on, and can no longer ask
+                with contextlib.suppress(OutcomeUnknown):
+                    await self._before_save()
+                    claim.allow_saving()
             raise
         except WorkerFailed as failure:
             if not (isinstance(failure, Declined) and failure.is_healthy):
