@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from website import tables
 
 import synod
+import synod.framework.distributed_system.workers
 import synod.framework.keys
 import synod.jobs
 import synod.recipes
@@ -35,7 +36,7 @@ def test_every_error_is_explained() -> None:
     known = {error.__name__: error for error in errors_below(synod.SynodError) if error.__name__[0] != "_"}
     # synod handles these, or callers catch their base class.
     internal = {"UnreadableTable", "LenderLost", "OwnKey", "BadKeyArgument", "OwnerUnreachable", "KeyExpired"}
-    internal |= {"UnfinishedRequest"}  # callers catch its subclasses, or its base class
+    internal |= {"UnfinishedRequest", "NotPlain"}
     assert set(known) - set(name.findall(tables.errors())) == internal
     assert set(name.findall(unknown)) == {
         key for key, error in known.items() if issubclass(error, synod.OutcomeUnknown) and key not in internal
