@@ -12,7 +12,7 @@ The receiver's validators may change a value within these rules, because the rec
 
 While a deploy adds a field, one side's class lacks it. Such a field is dropped only if:
 
-- it has its sender's default, so the sender has not begun to use it; or
+- it is part of a request and has its sender's default, so the sender has not begun to use it; or
 - the receiver's class says `extra="ignore"`; or
 - it is part of a result that has all fields of the caller's class. The handler has run, and an error would lose its result. If the
   caller's class has to use a default instead, the field may have been renamed, and that default would be a wrong result.
@@ -97,16 +97,17 @@ class ArrivalCheck:
 
     def _check_fields(self, form: dict[str, Any], shape: Shape, value: Any, place: Place) -> None:
         cls, shapes = value.__class__, entry_shapes(form, shape)
-        attributes = {key: names[-1] for names in spellings(cls).values() for key in names}
+        fields = spellings(cls).values()
+        attributes = {name: name for *_, name in fields} | {key: name for *keys, name in fields for key in keys}
+        unsent = _unsent_fields(form, shape, attributes, place)
         extras = getattr(value, "__pydantic_extra__", None) or {}
         for key, item in form.items():
             if key in attributes:
                 self.check(item, shapes.get(key), getattr(value, attributes[key], None), (*place, key))
             elif key in extras:
                 self.check(item, shapes.get(key), extras[key], (*place, key))
-            elif not _may_ignore(cls, key, item, shape):
-                has_all_fields = set(attributes.values()) <= {attributes.get(name) for name in form}
-                if not (self._is_result and has_all_fields):
+            elif not _may_ignore(cls, key, item, None if self._is_result and unsent else shape):
+                if unsent or not self._is_result:
                     raise Mismatch(
                         (*place, key[:100]),
                         f"{cls.__name__} has no such field, so its value would be lost. Correct the name. If the field "
@@ -146,6 +147,22 @@ class ArrivalCheck:
         items = _partners(form, value) if is_set else value
         for index, (item, item_shape, received) in enumerate(zip(form, item_shapes(shape), items, strict=False)):
             self.check(item, item_shape, received, (*place, index))
+
+
+def _unsent_fields(form: dict[str, Any], shape: Shape, attributes: dict[str, str], place: Place) -> set[str]:
+    """Return the receiver's fields that get their default. Raise `Mismatch` if one misses a value that the sender has."""
+    keys: dict[str, str] = {}
+    for key, item in form.items():
+        if key in attributes and form[first := keys.setdefault(attributes[key], key)] != item:
+            raise Mismatch(place, f"{first} and {key} name the same field, so one value would be lost. Send only one")
+    unsent = set(attributes.values()) - keys.keys()
+    for key in () if shape is None else shape.get("computed", ()):
+        if attributes.get(key) in unsent:
+            raise Mismatch(
+                (*place, key),
+                "this computed field is not sent, so it would get a default. Compute it on both sides, or on neither",
+            )
+    return unsent
 
 
 def _may_ignore(cls: type, key: str, item: object, shape: Shape) -> bool:

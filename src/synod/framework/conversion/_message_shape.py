@@ -5,7 +5,8 @@ A shape is JSON. It is None for a part that is plain data throughout, and otherw
     kind                          further members
     ----------------------------  ---------------------------------------------------------------------------------
     "model"                       `classes`: the names of its class and bases. `fields`: the shape of each field.
-                                  `defaults`: the JSON of the constant defaults
+                                  `defaults`: the JSON of the constant defaults. `computed`: the names and aliases of
+                                  its computed fields, which are not in the form
     "enum"                        `classes`. `numbers`: the integer for each name that the value may stand for
     "plain"                       the same two, if it is an enum that is also plain data, such as an `IntEnum`
     "list", "set", "deque"        `items`: the distinct shapes of the items. With several, `order` has each item's index.
@@ -196,6 +197,8 @@ def _of_class(cls: Any) -> dict[str, Any]:
             for field, found in defaults
             if found and not _may_be_secret(field.default())
         }
+        if computed := getattr(getattr(cls, "__pydantic_decorators__", None), "computed_fields", None):
+            shape["computed"] = sorted({*computed, *(one.info.alias or name for name, one in computed.items())})
     return shape
 
 

@@ -378,6 +378,41 @@ def test_a_result_may_gain_a_field_but_not_rename_one(base):
         received(renamed(gross=5), old, is_result=True)
 
 
+@both_kinds
+def test_a_renamed_field_of_a_result_is_refused_also_at_its_default(base):
+    old, renamed = record("Job", base, ok=(bool, True)), record("Job", base, succeeded=(bool, False))
+    with pytest.raises(Mismatch, match="succeeded: Job has no such field"):
+        received(renamed(), old, is_result=True)
+    longer = record("Job", base, ok=bool, tries=(int, 1))
+    assert received(longer(ok=False), old, is_result=True) == old(ok=False)
+
+
+@both_kinds
+@pytest.mark.parametrize("name", ["total", "grandTotal"])
+def test_a_computed_field_does_not_arrive_as_a_default(base, name):
+    class Cart(BaseModel):
+        price: int
+
+        @pydantic.computed_field(alias="grandTotal")
+        def total(self) -> int:
+            return 2 * self.price
+
+    assert received(Cart(price=2), Cart).total == 4
+    assert received(Cart(price=2), record("Cart", base, price=int)).price == 2
+    with pytest.raises(Mismatch, match=f"{name}: this computed field"):
+        received(Cart(price=2), record("Cart", base, price=int, **{name: (int, 0)}))
+
+
+def test_a_field_cannot_have_two_values():
+    user = record("User", "model", user_id=(int, Field(0, alias="userId")))
+    for value in ({"userId": 1}, {"user_id": 1}, {"userId": 1, "user_id": 1}):
+        assert received(value, user).user_id == 1
+    with pytest.raises(Mismatch, match="userId and user_id"):
+        received({"userId": 1, "user_id": 2}, user)
+    swapped = record("Swapped", "model", a=(int, Field(alias="b")), b=(int, Field(alias="a")))
+    assert received({"a": 1, "b": 2}, swapped) == swapped(a=1, b=2)
+
+
 def places_of(ours, theirs):
     """Return pairs of a value and a receiver's type, with a value in each place that has its own path."""
     records = [

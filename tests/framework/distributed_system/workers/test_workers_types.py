@@ -83,6 +83,41 @@ def test_a_union_of_requests_and_a_bound_name_types_too():
                 system.process_request(Request("read", value={"amount": 0}, path=path))
 
 
+Renamed = Request
+type Single[Kind] = Request[Kind]
+type Second[Other, Kind] = Single[Kind] | None
+type Undefined = Request[Missing]  # noqa: F821
+type Unknown = Missing  # noqa: F821
+
+
+def annotated_with(annotation):
+    def handler(request, _system):
+        return type(request.value).__name__
+
+    handler.__annotations__ = {"request": annotation}
+    return handler
+
+
+@pytest.mark.parametrize("annotation", [Single[Payment], Second[int, Payment], "Renamed[Payment]"], ids=str)
+def test_an_alias_of_request_names_a_type(annotation):
+    with open_system(annotated_with(annotation)) as system:
+        assert system.process_request(Request("read", value={"amount": 1})).value == "Payment"
+        with pytest.raises(synod.UserError, match=r"value\.amount"):
+            system.process_request(Request("read", value={"amount": 0}))
+
+
+@pytest.mark.parametrize("annotation", ["Renamed[Missing]", "Single[Missing]", Single["Missing"], Undefined], ids=str)
+def test_an_alias_of_request_with_an_undefined_type_is_refused(annotation):
+    with pytest.raises(synod.UserError, match="Missing"):
+        open_system(annotated_with(annotation)).close()
+
+
+@pytest.mark.parametrize("annotation", ["Missing", "dict[str, Missing]", "Missing[int]", Unknown, Single], ids=str)
+def test_an_annotation_that_names_no_type_of_a_value_is_ignored(annotation):
+    with open_system(annotated_with(annotation)) as system:
+        assert system.process_request(Request("read", value={"amount": 0})).value == "dict"
+
+
 def test_a_value_and_a_result_get_their_types(system):
     assert system.process_request(payment("ann", Payment(amount=5)), returns=Receipt).value == Receipt(5, DAY, b"\xff")
     plain = system.process_request(payment("ann", {"amount": 2})).value

@@ -17,8 +17,9 @@ import functools
 import inspect
 import re
 import typing
+from annotationlib import Format, call_evaluate_function
 from collections.abc import Callable
-from types import NoneType
+from types import NoneType, UnionType
 from typing import Any, Final
 
 from synod.base import UserError
@@ -30,7 +31,7 @@ from ._values import NotPlain, decode_value, encode_json, encode_value, json_and
 
 _PLAIN_CLASSES: Final = (str, int, float, bytes, bytearray, memoryview, list, tuple, dict)
 
-_TYPED_REQUEST: Final = re.compile(r"\bRequest\[")
+_SUBSCRIPTED_NAME: Final = re.compile(r"([\w.]+)\[")
 
 
 class Refused(Exception):
@@ -101,13 +102,13 @@ class HandlerTypes:
 
     def _type_of_value(self, handler: Callable[..., Any], written: object) -> MessageType | None:
         annotation = resolved_annotation(handler, written, include_extras=True)
-        if annotation is None and _TYPED_REQUEST.search(str(written)):
+        if annotation is None and _has_typed_request(handler, written):
             raise UserError(
                 f"the annotation {getattr(written, '__forward_arg__', written)} of the handler {self._name} cannot be "
                 "resolved. Define or import its types at module level, outside `if TYPE_CHECKING:`, and before you "
                 "open the system."
             )
-        named = [typing.get_args(one)[0] for one in alternatives(annotation) if typing.get_origin(one) is Request]
+        named = _value_types(annotation)
         kinds = [(kind.__bound__ or Any) if isinstance(kind, typing.TypeVar) else kind for kind in named]
         if not kinds or any(kind is Any or kind is object for kind in kinds):
             return None
@@ -145,6 +146,36 @@ class HandlerTypes:
         except Mismatch as error:
             raise UserError(f"{not_plain} It cannot be converted by the handler's annotation: {error}.") from None
         return _encode(message, "the handler's result")
+
+
+def _value_types(annotation: Any, outer: tuple[object, ...] = ()) -> list[Any]:
+    """Return the `T` of each `Request[T]` that an annotation allows. `alternatives` would drop the arguments of an alias."""
+    origin, arguments = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+    if origin is Request:
+        return list(arguments)
+    if origin is UnionType or origin is typing.Annotated:
+        options = arguments if origin is UnionType else arguments[:1]
+        return [kind for option in options for kind in _value_types(option, outer)]
+    if hasattr(origin, "__supertype__"):  # a `NewType`
+        return _value_types(origin.__supertype__, outer)
+    if not isinstance(origin, typing.TypeAliasType) or annotation in outer:  # an alias may contain itself
+        return []
+    aliased: Any = call_evaluate_function(origin.evaluate_value, Format.FORWARDREF)
+    given = dict(zip(origin.__type_params__, arguments, strict=False))
+    if isinstance(aliased, typing.TypeVar):
+        aliased = given.get(aliased)
+    elif given and (parameters := getattr(aliased, "__parameters__", ())):
+        aliased = aliased[*(given.get(parameter, parameter) for parameter in parameters)]
+    return _value_types(aliased, (*outer, annotation))
+
+
+def _has_typed_request(handler: Callable[..., Any], written: object) -> bool:
+    """Whether an annotation that cannot be resolved as a whole subscripts `Request`, under any name."""
+    for name in _SUBSCRIPTED_NAME.findall(str(written)):
+        generic = resolved_annotation(handler, name, include_extras=True)
+        if name.rpartition(".")[2] == "Request" or generic is Request or _value_types(generic):
+            return True
+    return bool(_value_types(written))
 
 
 def _may_be_plain(annotation: object, outer: tuple[object, ...] = ()) -> bool:
