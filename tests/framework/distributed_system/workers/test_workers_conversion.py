@@ -413,6 +413,18 @@ def test_a_field_cannot_have_two_values():
     assert received({"a": 1, "b": 2}, swapped) == swapped(a=1, b=2)
 
 
+def test_plain_data_that_cannot_carry_its_notes_arrives_only_without_a_type():
+    class Row(tuple):
+        __slots__ = ()
+        _fields = None
+
+    states = list(enum.IntEnum("Status", "OPEN PAID")) * 14_000
+    for value in ([bytes(32 << 20), states], [Row([1])]):
+        assert decode_value(payload_of(value))[-1] == list(value[-1])
+        with pytest.raises(Mismatch, match="cannot be checked"):
+            received(value, list[Any])
+
+
 def places_of(ours, theirs):
     """Return pairs of a value and a receiver's type, with a value in each place that has its own path."""
     records = [

@@ -14,6 +14,7 @@ A value cannot contain those two constants itself, because they are not JSON. So
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import json
 import math
@@ -22,7 +23,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.conversion import notes_of_plain
+from synod.framework.conversion import OMITTED_NOTES, notes_of_plain
 
 VALUE_BYTES_MAX: Final = 32 << 20
 
@@ -89,7 +90,9 @@ def encode_value(value: object, called: str, notes: bytes = b"") -> list[bytes]:
     except (ValueError, RecursionError) as error:  # a lone surrogate, or an integer with thousands of digits
         raise UserError(f"{called} is not JSON data or bytes: {error}. {_ADVICE}") from None
     if attachments.has_names and not notes:
-        notes = notes_of_plain(value)
+        with contextlib.suppress(UserError):  # the value may fit only without them
+            return encode_json(text, called, notes_of_plain(value), attachments)
+        notes = OMITTED_NOTES
     return encode_json(text, called, notes, attachments)
 
 
