@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from synod.base import is_compiled
 from synod.core.replica import Replica
 from synod.core.tree import Tree
 
-_ZNODE_BYTES: Final = 500
-"""Memory of a loaded znode, without its path and value. `tracemalloc` shows 440 to 480."""
+_ZNODE_BYTES: Final = 370 if is_compiled() else 500
+"""Memory of a loaded znode, without its path and value. `tracemalloc` shows 440 to 480, and about 130 less in the compiled build."""
 
 
 def copy_bytes(tree: Tree) -> int:
