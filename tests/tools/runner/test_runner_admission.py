@@ -260,9 +260,27 @@ def pid_at(connection, query=""):
     return int(connection.getresponse().read())
 
 
+STAYS_BUSY = """
+import fastapi, functools
+web = fastapi.FastAPI()
+
+def block():
+    time.sleep(0.1)  # longer than the period of the ticks, so that each of them is late
+    asyncio.get_running_loop().call_soon(block)
+
+begin_blocking = functools.cache(block)
+
+@web.get("/pid")
+async def pid(stay_busy: bool = False):
+    if stay_busy:
+        begin_blocking()
+    return os.getpid()
+"""
+
+
 def test_a_busy_instance_asks_a_caller_to_reconnect(start):
-    connection = start(BLOCKING, "--instances", "2").connect()
-    wait_for(lambda: pid_at(connection, "?block=0.3") and connection.sock is None, "Connection: close")
+    connection = start(STAYS_BUSY, "--instances", "2").connect()
+    wait_for(lambda: pid_at(connection, "?stay_busy=true") and connection.sock is None, "Connection: close")
 
 
 def test_a_drained_instance_leaves_its_port_and_a_drained_machine_fails_its_health_check(start):
