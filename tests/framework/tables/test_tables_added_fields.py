@@ -38,8 +38,8 @@ def release(model, template="/users/{id}", **options):
 @pytest.fixture
 def conversions(monkeypatch):
     """The classes that the general conversion loads. It costs several times as much as pydantic's own."""
-    kinds, load_as = [], _load._load_as
-    monkeypatch.setattr(_load, "_load_as", lambda form, kind, place: kinds.append(kind) or load_as(form, kind, place))
+    kinds, load_as = [], _load.load_as
+    monkeypatch.setattr(_load, "load_as", lambda form, kind, place: kinds.append(kind) or load_as(form, kind, place))
     return kinds
 
 
