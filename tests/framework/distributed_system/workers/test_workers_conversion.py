@@ -346,7 +346,7 @@ class WithSocket(BaseModel, arbitrary_types_allowed=True):
 
 @dataclasses.dataclass
 class Unresolved:
-    part: Missing  # noqa: F821
+    part: Missing  # noqa: F821 -- undefined on purpose
 
 
 @pytest.mark.parametrize(
@@ -446,7 +446,7 @@ def test_an_enum_may_grow_but_not_renumber_its_members(base):
 
 
 def test_a_named_tuple_may_not_reorder_its_fields():
-    place = collections.namedtuple("Place", "lat lon")(1, 2)  # noqa: PYI024
+    place = collections.namedtuple("Place", "lat lon")(1, 2)  # noqa: PYI024 -- as users write it
     for value, kind in places_of(place, collections.namedtuple("Place", "lon lat")):  # noqa: PYI024
         with pytest.raises(Mismatch, match=r"lat: this field would arrive as Place\.lon"):
             received(value, kind)
