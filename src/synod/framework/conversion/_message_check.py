@@ -12,10 +12,9 @@ The receiver's validators may change a value within these rules, because the rec
 
 While a deploy adds a field, one side's class lacks it. Such a field is dropped only if:
 
-- it is part of a request and has its sender's default, so the sender has not begun to use it; or
-- the receiver's class says `extra="ignore"`; or
-- it is part of a result that has all fields of the caller's class. The handler has run, and an error would lose its result. If the
-  caller's class has to use a default instead, the field may have been renamed, and that default would be a wrong result.
+- it has its sender's default, so the sender has not begun to use it, and the receiver gets all fields of its own class. If the
+  receiver has to use a default instead, the field may have been renamed, and that default would be a wrong value; or
+- the receiver's class says `extra="ignore"`.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type
@@ -32,7 +31,6 @@ from typing import Any, Final
 from ._bytes import BYTES_TYPES
 from ._dump import PLAIN, Mismatch, Place, are_plain, dump, form_text, key_text, spellings
 from ._message_shape import PLAIN_KINDS, Shape, entry_shapes, item_shapes, kind_of, without_root
-from ._warnings import warn_once
 
 _EXACT_INTEGER_MAX: Final = 2**53
 
@@ -42,12 +40,11 @@ class ArrivalCheck:
 
     Args:
         class_names: of the models and enums that the type names anywhere.
-        is_result: whether a value may have further fields.
         is_complete: whether the values have their time zones. They lack them while the member of a union is chosen.
     """
 
-    def __init__(self, class_names: set[str], *, is_result: bool, is_complete: bool) -> None:
-        self._class_names, self._is_result, self._is_complete = class_names, is_result, is_complete
+    def __init__(self, class_names: set[str], *, is_complete: bool) -> None:
+        self._class_names, self._is_complete = class_names, is_complete
 
     def check(self, form: Any, shape: Shape, value: Any, place: Place) -> None:
         """Raise `Mismatch` if a value is not what was sent."""
@@ -106,15 +103,11 @@ class ArrivalCheck:
                 self.check(item, shapes.get(key), getattr(value, attributes[key], None), (*place, key))
             elif key in extras:
                 self.check(item, shapes.get(key), extras[key], (*place, key))
-            elif not _may_ignore(cls, key, item, None if self._is_result and unsent else shape):
-                if unsent or not self._is_result:
-                    raise Mismatch(
-                        (*place, key[:100]),
-                        f"{cls.__name__} has no such field, so its value would be lost. Correct the name. If the field "
-                        "is new, give it a default, and deploy it everywhere before you set it",
-                    )
-                warn_once(
-                    cls, key[:100], "is not a field of the class in `returns`, so that part of a result is ignored"
+            elif not _may_ignore(cls, key, item, None if unsent else shape):
+                raise Mismatch(
+                    (*place, key[:100]),
+                    f"{cls.__name__} has no such field, so its value would be lost. Correct the name. If the field is "
+                    "new, give it a default, and deploy it everywhere before you set it or remove another field",
                 )
 
     def _check_entries(self, form: dict[str, Any], shape: Shape, value: Mapping[Any, Any], place: Place) -> None:

@@ -50,10 +50,10 @@ class Reader:
         UnsupportedType: no message can be converted to the type, or to one of its parts.
     """
 
-    def __init__(self, annotation: object, *, is_result: bool) -> None:
+    def __init__(self, annotation: object) -> None:
         class_names = _class_names(annotation, [])
-        self.arrival = ArrivalCheck(class_names, is_result=is_result, is_complete=True)
-        self._candidates = ArrivalCheck(class_names, is_result=False, is_complete=False)
+        self.arrival = ArrivalCheck(class_names, is_complete=True)
+        self._candidates = ArrivalCheck(class_names, is_complete=False)
         self._named: dict[object, Read] = {}  # classes and aliases, which may contain themselves
         self.read = self._plan(annotation, ())
 
@@ -304,7 +304,7 @@ class Reader:
 @functools.lru_cache(maxsize=1024)
 def reader_of(annotation: object) -> Reader:
     """Return a reader that drops no field of a sender, or raise `UnsupportedType`."""
-    return Reader(annotation, is_result=False)
+    return Reader(annotation)
 
 
 def exact_copy(form: Any) -> Any:

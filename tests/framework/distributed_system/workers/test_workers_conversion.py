@@ -39,8 +39,8 @@ def payload_of(value):
     return memoryview(b"".join(parts))
 
 
-def received(value, kind, *, is_result=False):
-    return decode_typed(payload_of(value), MessageType(kind, "value", is_result=is_result))
+def received(value, kind):
+    return decode_typed(payload_of(value), MessageType(kind, "value"))
 
 
 def record(name, base, **fields):
@@ -356,7 +356,7 @@ class Unresolved:
 )
 def test_an_unsupported_type_is_refused_without_a_value(kind):
     with pytest.raises(UnsupportedType):
-        MessageType(kind, "value", is_result=False)
+        MessageType(kind, "value")
 
 
 @both_kinds
@@ -370,21 +370,10 @@ def test_a_new_field_can_be_deployed_before_it_is_used(base):
 
 
 @both_kinds
-def test_a_result_may_gain_a_field_but_not_rename_one(base):
-    old = record("Receipt", base, total=(int, 0))
-    longer, renamed = record("Receipt", base, total=int, tax=int), record("Receipt", base, gross=int)
-    assert received(longer(total=5, tax=1), old, is_result=True) == old(total=5)
-    with pytest.raises(Mismatch, match="gross: Receipt has no such field"):
-        received(renamed(gross=5), old, is_result=True)
-
-
-@both_kinds
-def test_a_renamed_field_of_a_result_is_refused_also_at_its_default(base):
+def test_a_renamed_field_is_refused_also_at_its_default(base):
     old, renamed = record("Job", base, ok=(bool, True)), record("Job", base, succeeded=(bool, False))
     with pytest.raises(Mismatch, match="succeeded: Job has no such field"):
-        received(renamed(), old, is_result=True)
-    longer = record("Job", base, ok=bool, tries=(int, 1))
-    assert received(longer(ok=False), old, is_result=True) == old(ok=False)
+        received(renamed(), old)
 
 
 @both_kinds
@@ -508,7 +497,7 @@ def test_a_model_can_declare_what_happens_to_further_fields():
     assert received({"id": 1, "more": 2}, model("ignore")).model_dump() == {"id": 1}
     assert received({"id": 1, "more": b"2"}, model("allow")).more == b"2"
     with pytest.raises(Mismatch, match="Extra inputs"):
-        received({"id": 1, "more": 2}, model("forbid"), is_result=True)
+        received({"id": 1, "more": 2}, model("forbid"))
 
 
 def test_unset_fields_stay_unset_on_the_fast_path():
@@ -521,7 +510,7 @@ def test_unset_fields_stay_unset_on_the_fast_path():
 def test_a_small_model_takes_few_calls(base):
     """A request converts its value and its result, and each is meant to add at most 75 Python calls."""
     kind = record("Query", base, text=str, limit=(int, 10))
-    receiver, value, events = MessageType(kind, "value", is_result=False), kind(text="cats"), []
+    receiver, value, events = MessageType(kind, "value"), kind(text="cats"), []
     payload_of(value)  # fills the caches
     sys.setprofile(lambda _frame, event, _argument: events.append(event))
     try:

@@ -52,14 +52,14 @@ def result_type(returns: object) -> MessageType:
         try:
             return _cached_result_type(returns)
         except TypeError:  # the metadata of `Annotated` need not be hashable
-            return MessageType(returns, "result", is_result=True)
+            return MessageType(returns, "result")
     except UnsupportedType as error:
         raise UserError(f"`returns` cannot be used: {error}. The request was not applied.") from None
 
 
 @functools.lru_cache(maxsize=1024)
 def _cached_result_type(returns: object) -> MessageType:
-    return MessageType(returns, "result", is_result=True)
+    return MessageType(returns, "result")
 
 
 def decode_typed(payload: memoryview, kind: MessageType) -> Any:
@@ -112,12 +112,12 @@ class HandlerTypes:
         kinds = [(kind.__bound__ or Any) if isinstance(kind, typing.TypeVar) else kind for kind in named]
         if not kinds or any(kind is Any or kind is object for kind in kinds):
             return None
-        return MessageType(typing.Union[*kinds], "value", is_result=False)
+        return MessageType(typing.Union[*kinds], "value")
 
     @functools.cached_property
     def _gives(self) -> MessageType:
         """A loose annotation is examined only if a result needs it, because that may import pydantic."""
-        return MessageType(self._returns, "result", is_result=False)
+        return MessageType(self._returns, "result")
 
     def convert(self, payload: memoryview, not_plain: str) -> Any:
         """Return a request's value as the handler's type, or raise `Refused`. `not_plain` is that field of the request's head."""
