@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
+import sysconfig
 import time
 from collections.abc import Mapping, Sequence
 from importlib import metadata
@@ -25,13 +26,15 @@ def machine() -> dict[str, Any]:
         ),
         platform.machine(),
     )
+    # Debian's Python has profile-guided optimization without this option, so its absence proves nothing.
+    has_pgo = "--enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
     return {
         "date": time.strftime("%Y-%m-%d"),
         "cpu": model,
         "cores": len(os.sched_getaffinity(0)),
         "memory_gb": round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 1e9, 1),
         "kernel": platform.release(),
-        "python": platform.python_version(),
+        "python": platform.python_version() + (" (PGO)" if has_pgo else ""),
     }
 
 
