@@ -10,22 +10,22 @@ from pathlib import Path
 
 from bench.handlers._isolation import ROOT, run_isolated
 from bench.handlers._scenarios import COST_S
-from bench.handlers._subjects import OURS, SUBJECTS
+from bench.handlers._subjects import OURS, SUBJECTS, Pool
 
 from ._rounds import Effort, Result, require, take_turns
 
 
 def compare(directory: Path, effort: Effort) -> Result:
-    """Start each subject anew in each round. A peer whose run fails gets a second one."""
+    """Start each subject anew for each pool and round. A peer whose run fails gets a second one."""
     peers = Path(os.environ.get("BENCH_PEERS", ROOT / "build" / "peers")).absolute() / "bin" / "python"
     require(
         None if peers.exists() else f"Ray, Dask and Celery for {peers}, which `make figures` installs",
         None if shutil.which("redis-server") else "redis-server",
     )
 
-    def run(subject: str) -> dict[str, dict[str, float]]:
+    def run(subject: str, pool: Pool) -> dict[str, dict[str, float]]:
         python = Path(sys.executable) if subject == OURS else peers
-        attempt = partial(run_isolated, subject, python, directory, scale=effort.turn_s / COST_S)
+        attempt = partial(run_isolated, subject, pool, python, directory, scale=effort.turn_s / COST_S)
         try:
             found = attempt()
         except RuntimeError as error:
@@ -38,10 +38,12 @@ def compare(directory: Path, effort: Effort) -> Result:
         return found["figures"]
 
     versions: dict[str, str] = {}
-    runs = take_turns({subject: partial(run, subject) for subject in SUBJECTS}, effort.turns)
-    turns = {
-        f"{scenario}: {subject}": [figures[scenario] for figures in runs[subject]]
-        for scenario in runs[OURS][0]
-        for subject in SUBJECTS
-    }
+    turns = {}
+    for pool in Pool:
+        runs = take_turns({subject: partial(run, subject, pool) for subject in SUBJECTS}, effort.turns)
+        turns |= {
+            f"{scenario}: {subject}": [figures[scenario] for figures in runs[subject]]
+            for scenario in runs[OURS][0]
+            for subject in SUBJECTS
+        }
     return Result(turns, versions)

@@ -338,6 +338,8 @@ def _handlers(part: Part) -> dict[str, Table]:
         return [part.median(f"{scenario}: {subject}", figure) for subject in SUBJECTS]
 
     def cost(title: str) -> list[str | float]:
+        if f"{title}: {OURS}" not in part.cases:
+            return [title, *[_NOT_MEASURED] * (len(SUBJECTS) + 1)]
         best = min(PEERS, key=lambda peer: part.median(f"{title}: {peer}", "cpu_ms"))
         return [title, *medians(title, "cpu_ms"), part.ratio(f"{title}: {best}", f"{title}: {OURS}", "cpu_ms")]
 

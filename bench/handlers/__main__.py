@@ -11,13 +11,14 @@ from pathlib import Path
 
 from ._isolation import RESULT, require_isolation
 from ._scenarios import measure
-from ._subjects import SUBJECTS
+from ._subjects import SUBJECTS, Pool
 
 
-def main(name: str, scale: str) -> None:
+def main(name: str, pool: str, scale: str) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    subject = SUBJECTS[name]()
-    Path(RESULT).write_text(json.dumps({"versions": subject.versions, "figures": measure(subject, float(scale))}))
+    subject = SUBJECTS[name](Pool(pool))
+    figures = measure(subject, Pool(pool), float(scale))
+    Path(RESULT).write_text(json.dumps({"versions": subject.versions, "figures": figures}))
 
 
 if __name__ == "__main__":

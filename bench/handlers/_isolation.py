@@ -17,8 +17,8 @@ RESULT: Final = "result.json"
 _RUN_S_MAX: Final = 400
 
 
-def run_isolated(subject: str, python: Path, directory: Path, *, scale: float) -> dict[str, Any]:
-    """Measure a subject with the Python of its environment, and return its `versions` and `figures`.
+def run_isolated(subject: str, pool: str, python: Path, directory: Path, *, scale: float) -> dict[str, Any]:
+    """Measure a subject and its `Pool` with the Python of its environment, and return its `versions` and `figures`.
 
     Raises:
         RuntimeError: the run failed. The message ends with its log.
@@ -33,7 +33,7 @@ def run_isolated(subject: str, python: Path, directory: Path, *, scale: float) -
             "PYTHONPATH": str(ROOT),
             "RES_OPTIONS": "attempts:0",  # no DNS queries
         }
-        command = [*isolate, python, "-m", "bench.handlers", subject, str(scale)]
+        command = [*isolate, python, "-m", "bench.handlers", subject, pool, str(scale)]
         with Path(home, LOG).open("a") as log:
             try:
                 subprocess.run(

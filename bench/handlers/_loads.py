@@ -6,12 +6,13 @@ import math
 import random
 import secrets
 import sys
+import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from typing import Final, NamedTuple
 
-from ._job import NODES, Job
+from ._job import INCREMENT, NODES, Job
 from ._processes import total_cpu_s
 from ._subjects import Subject
 
@@ -43,18 +44,38 @@ def new_key(_thread: int) -> str:
 
 
 def closed_loop(subject: Subject, job: Job, *, threads: int, key_of: KeyOf, seconds: float) -> dict[str, float]:
-    """Return the rate, and the CPU time of a call."""
+    """Return the rate, and the CPU time of a call. A thread's first call is empty and does not count, because it may connect.
+
+    Raises:
+        RuntimeError: the job is `INCREMENT`, and a key's value differs from the number of its calls.
+    """
+    began = cpu_s = 0.0
+
+    def begin() -> None:
+        nonlocal began, cpu_s
+        began, cpu_s = time.monotonic(), total_cpu_s()
 
     def repeat(thread: int) -> int:
+        try:
+            subject.call("", key_of(thread), PATIENT_S)
+        finally:
+            all_connected.wait()
         count = 0
         while time.monotonic() < began + seconds:
             count += subject.call(job, key_of(thread), PATIENT_S) in NODES
         return count
 
+    all_connected = threading.Barrier(threads, action=begin)
+    counters = [key_of(thread) for thread in range(threads)] if job == INCREMENT else []
+    for key in counters:
+        subject.values.write(key, 0)
     with ThreadPoolExecutor(threads) as pool:
-        began, cpu_s = time.monotonic(), total_cpu_s()
-        count = sum(pool.map(repeat, range(threads)))
-        return {"rate": count / (time.monotonic() - began), "cpu_ms": 1_000 * (total_cpu_s() - cpu_s) / count}
+        counts = list(pool.map(repeat, range(threads)))
+        took_s, used_s = time.monotonic() - began, total_cpu_s() - cpu_s
+    for thread, key in enumerate(counters):
+        if (value := subject.values.read(key)) != counts[thread]:
+            raise RuntimeError(f"{key} has the value {value} after {counts[thread]} increments")
+    return {"rate": sum(counts) / took_s, "cpu_ms": 1_000 * used_s / sum(counts)}
 
 
 def random_arrivals(*, rate: float, seconds: float) -> list[float]:

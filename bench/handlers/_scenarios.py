@@ -1,4 +1,4 @@
-"""What is measured, in this order, on one running subject. `scale` shortens all loads for a smoke test."""
+"""What is measured, in this order, on a running subject with each kind of pool. `scale` shortens all loads for a smoke test."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
 
-from ._job import NODES, UNEQUAL, UNEQUAL_S
+from ._job import INCREMENT, NODES, UNEQUAL, UNEQUAL_S
 from ._loads import (
     PATIENT_S,
     KeyOf,
@@ -20,15 +20,17 @@ from ._loads import (
     random_arrivals,
     regular_arrivals,
 )
-from ._subjects import Subject
+from ._subjects import Pool, Subject
 
 
 class Cost(NamedTuple):
-    """A closed loop of calls that do no work."""
+    """A closed loop of calls that do no work, or only increment the value of their thread's key."""
 
     threads: int
     key_of: KeyOf = no_key
     text_bytes: int = 0
+    increments: bool = False
+    pool: Pool = Pool.SINGLE
 
 
 COSTS: Final = {
@@ -39,19 +41,24 @@ COSTS: Final = {
     "Locked write, 16 threads": Cost(16, own_key),
     "Locked write to a new key, 1 thread": Cost(1, new_key),
     "Locked write to a new key, 16 threads": Cost(16, new_key),
+    "Default concurrency: locked write, 64 threads": Cost(64, own_key, pool=Pool.DEFAULT),
+    "Default concurrency: locked increment, 64 threads": Cost(64, own_key, increments=True, pool=Pool.DEFAULT),
 }
-"""New keys come last, so that a subject's later cleanup of their locks does not count for another row."""
+"""New keys come last for their pool, so that a subject's later cleanup of their locks does not count for another row."""
 COST_S: Final = 2.5
 _SETTLE_S_MAX: Final = 40
 
 
-def measure(subject: Subject, scale: float) -> dict[str, dict[str, float]]:
-    """Return the figures of each scenario. The subject is unusable afterwards."""
+def measure(subject: Subject, pool: Pool, scale: float) -> dict[str, dict[str, float]]:
+    """Return the figures of each scenario for the subject's pool. The subject is unusable afterwards."""
     _warm_up(subject)
     figures = {}
     for title, cost in COSTS.items():
-        text = secrets.token_hex(cost.text_bytes // 2)
-        figures[title] = closed_loop(subject, text, threads=cost.threads, key_of=cost.key_of, seconds=COST_S * scale)
+        if cost.pool is pool:
+            job = INCREMENT if cost.increments else secrets.token_hex(cost.text_bytes // 2)
+            figures[title] = closed_loop(subject, job, threads=cost.threads, key_of=cost.key_of, seconds=COST_S * scale)
+    if pool is Pool.DEFAULT:
+        return figures  # the other scenarios need the same capacity in every subject
     figures["unequal"] = _unequal_workers(subject, scale)
     _settle(subject)
     figures["overload"] = _overload(subject, scale)

@@ -1,4 +1,4 @@
-"""The benchmark of handlers measures synod, counts only responses in time, and starts no subject outside its namespaces."""
+"""The benchmark of handlers measures synod, counts only responses in time, audits increments, and starts no subject outside its namespaces."""
 
 from __future__ import annotations
 
@@ -12,21 +12,74 @@ from bench.figures._results import Part, load, store
 from bench.figures._rounds import Result
 from bench.figures._tables import tables
 from bench.handlers._isolation import ROOT, run_isolated
-from bench.handlers._loads import closed_loop, open_loop
+from bench.handlers._job import INCREMENT, work
+from bench.handlers._loads import closed_loop, open_loop, own_key
 from bench.handlers._scenarios import COSTS
-from bench.handlers._subjects import SUBJECTS
+from bench.handlers._subjects import SUBJECTS, Pool
 
 from _cells import clean_environment
 from _waiting import PATIENCE_S
+
+DEFAULT_ROWS = [title for title in COSTS if title.startswith("Default concurrency")]
 
 
 @pytest.mark.slow
 @pytest.mark.requires("namespaces")
 def test_each_scenario_is_measured_for_synod(tmp_path):
-    figures = run_isolated("synod", Path(sys.executable), tmp_path, scale=0.2)["figures"]
-    assert list(figures) == [*COSTS, "unequal", "overload", "killed"]
-    assert all(figures[title]["cpu_ms"] > 0 for title in COSTS)
+    figures = run_isolated("synod", Pool.SINGLE, Path(sys.executable), tmp_path, scale=0.2)["figures"]
+    rows = [title for title in COSTS if title not in DEFAULT_ROWS]
+    assert list(figures) == [*rows, "unequal", "overload", "killed"]
+    assert all(figures[title]["cpu_ms"] > 0 for title in rows)
     assert figures["killed"]["failed"] < figures["killed"]["calls"]
+
+
+@pytest.mark.slow
+@pytest.mark.requires("namespaces")
+def test_the_default_concurrency_is_measured_for_synod(tmp_path):
+    figures = run_isolated("synod", Pool.DEFAULT, Path(sys.executable), tmp_path, scale=0.2)["figures"]
+    assert list(figures) == DEFAULT_ROWS
+    assert all(figures[title]["cpu_ms"] > 0 for title in DEFAULT_ROWS)
+
+
+class Counters:
+    """A subject that runs the first increment of one key `first_runs` times, and every other call once."""
+
+    def __init__(self, first_runs):
+        self.values, self.stored, self._runs = self, {own_key(0): 7}, {own_key(1): first_runs}
+
+    def read(self, key):
+        return self.stored[key]
+
+    def write(self, key, value):
+        self.stored[key] = value
+
+    def call(self, job, key, timeout_s):
+        for _ in range(self._runs.pop(key, 1) if job == INCREMENT else 1):
+            work(job, key, self, node="a")
+        return "a"
+
+
+def test_the_audit_accepts_increments_that_ran_once():
+    subject = Counters(first_runs=1)
+    assert closed_loop(subject, INCREMENT, threads=2, key_of=own_key, seconds=0.5)["rate"] > 0
+    assert sum(subject.stored.values()) > 0
+
+
+@pytest.mark.parametrize("first_runs", [0, 2])
+def test_a_lost_or_repeated_increment_fails_the_run(first_runs):
+    with pytest.raises(RuntimeError, match="key1 has the value"):
+        closed_loop(Counters(first_runs), INCREMENT, threads=2, key_of=own_key, seconds=0.5)
+
+
+def test_a_failed_first_call_fails_the_run_and_leaves_no_thread_waiting():
+    class FailsForOneKey:
+        def call(self, job, key, timeout_s):
+            if key == own_key(1):
+                raise ConnectionError
+            return "a"
+
+    with pytest.raises(ConnectionError):
+        closed_loop(FailsForOneKey(), "", threads=2, key_of=own_key, seconds=0)
 
 
 def test_no_subject_starts_outside_its_namespaces(tmp_path):
@@ -48,7 +101,7 @@ def test_a_failed_or_late_call_does_not_count():
     assert [(call.node, call.ended_s == math.inf) for call in calls] == [("a", False), (None, True), (None, True)]
 
 
-@pytest.mark.parametrize("title", [title for title in COSTS if "Locked" in title])
+@pytest.mark.parametrize("title", [title for title in COSTS if "locked" in title.lower()])
 def test_only_the_rows_of_new_keys_never_repeat_a_key(title):
     class RecordsKeys:
         def call(self, job, key, timeout_s):
@@ -71,6 +124,12 @@ def test_the_tables_compare_with_the_best_peer(tmp_path):
     }
     store(tmp_path / "handlers.json", Result(turns, {"Ray": "1.2.3"}), parts["cell"].conditions)
     found = tables(parts | {"handlers": Part(tmp_path / "handlers.json")})
-    assert found["cost of handlers"][1][1:] == [2, 9, 5, 7, 2.5]
+    assert found["cost of handlers"][1:] == [[title, 2, 9, 5, 7, 2.5] for title in COSTS]
     assert found["handlers under load"][1][1] == "timeout"
     assert "Ray 1.2.3" in str(found["conditions"])
+
+
+def test_a_row_without_results_says_so():
+    parts, title = load(), DEFAULT_ROWS[0]
+    parts["handlers"].cases = {case: found for case, found in parts["handlers"].cases.items() if title not in case}
+    assert [title, *["not measured"] * 5] in tables(parts)["cost of handlers"]
