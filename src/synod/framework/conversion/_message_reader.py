@@ -313,7 +313,9 @@ def exact_copy(form: Any) -> Any:
         return {str.__str__(key): exact_copy(item) for key, item in form.items()}
     if isinstance(form, list):
         return list(form) if are_plain(form) else [exact_copy(item) for item in form]
-    return form if type(form) in PLAIN or isinstance(form, bytes) else json.loads(json.dumps(form))
+    if type(form) in PLAIN or isinstance(form, bytes):
+        return form
+    return str.__str__(form) if isinstance(form, str) else json.loads(json.dumps(form))
 
 
 def _scalar(kind: Any) -> Read:

@@ -32,7 +32,7 @@ import functools
 import json
 import typing
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from decimal import Decimal
 from itertools import repeat
 from types import NoneType
@@ -51,6 +51,12 @@ PLAIN_KINDS: Final = frozenset({"plain", "str", "int", "float", "bool", "bytes",
 """The kinds that JSON data with bytes shows by itself. A receiver may convert them to any type that accepts them."""
 
 _SCALARS: Final = (dt.datetime, dt.date, dt.time, dt.timedelta, UUID, Decimal)
+
+_ONE_SHAPE: Final = PLAIN | {bytes, dt.date, UUID, Decimal}
+"""The classes whose objects all have the same shape."""
+
+_ROW_ITEMS_MAX: Final = 64
+"""A longer collection is not compared with its neighbors. That would walk a large list again for each level around it."""
 
 _KINDS: Final[tuple[tuple[Any, str], ...]] = (
     ((str, int, float, NoneType, *BYTES_TYPES), "plain"),  # with their subclasses, such as a `StrEnum`
@@ -107,7 +113,7 @@ def shape_of(value: Any, place: Place) -> Shape:
         case "secret":
             return {"is": kind, "content": shape_of(value.get_secret_value(), place)}
         case "dict":
-            keys = _merged(_of_key(key, place) for key in value)
+            keys = _merged(value, _of_key, place)
             items = _of_items(value.values(), place)
             return {"is": kind, "keys": keys, **items} if any(keys["items"]) or any(items["items"]) else None
         case "list" if hasattr(cls, "_fields"):
@@ -142,18 +148,37 @@ def _of_key(key: object, place: Place) -> Shape:
 
 
 def _of_items(items: Any, place: Place) -> dict[str, Any]:
-    return {"items": [None]} if are_plain(items) else _merged(shape_of(item, place) for item in items)
+    return {"items": [None]} if are_plain(items) else _merged(items, shape_of, place)
 
 
-def _merged(shapes: Iterable[Shape]) -> dict[str, Any]:
+def _merged(items: Iterable[object], shape_of_item: Callable[[Any, Place], Shape], place: Place) -> dict[str, Any]:
+    """Return the distinct shapes of some items. Of the rows that are alike, only the first is examined."""
     distinct: list[Shape] = []
     indexes: dict[str, int] = {}
+    known: dict[Hashable, int] = {}
     order = []
-    for shape in shapes:
-        order.append(indexes.setdefault(repr(shape), len(distinct)))
-        if len(indexes) > len(distinct):
-            distinct.append(shape)
+    for item in list(items):  # keeps them alive, so that no `id` is reused
+        likeness = _likeness(item)
+        if (index := known.get(likeness)) is None:
+            shape = shape_of_item(item, place)
+            index = known[likeness] = indexes.setdefault(repr(shape), len(distinct))
+            if len(indexes) > len(distinct):
+                distinct.append(shape)
+        order.append(index)
     return {"items": distinct, "order": order} if len(distinct) > 1 else {"items": distinct or [None]}
+
+
+def _likeness(value: Any) -> Hashable:
+    """Return a cheap key that only values of the same shape share."""
+    cls: type = type(value)
+    if cls in _ONE_SHAPE:
+        return cls
+    if isinstance(cls, enum.EnumType):
+        return id(value)  # `_missing_` can give one name to several numbers
+    if (cls is dict or kind_of(cls) == "list") and len(value) <= _ROW_ITEMS_MAX:
+        parts = (*value, *value.values()) if cls is dict else value
+        return cls, *[type(part) if type(part) in _ONE_SHAPE else _likeness(part) for part in parts]
+    return object()
 
 
 def item_shapes(shape: Shape) -> Iterator[Shape]:

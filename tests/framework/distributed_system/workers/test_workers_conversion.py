@@ -4,6 +4,7 @@ import collections
 import dataclasses
 import datetime as dt
 import enum
+import itertools
 import json
 import pathlib
 import socket
@@ -18,12 +19,13 @@ from zoneinfo import ZoneInfo
 import pydantic
 import pytest
 from annotated_types import MaxLen, MinLen
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from pydantic import BaseModel, Field, PositiveInt
 
 import synod
 from synod.framework.conversion import MessageType, Mismatch, UnsupportedType, message_of
+from synod.framework.conversion._message_shape import item_shapes, shape_of
 from synod.framework.distributed_system.workers.common._types import decode_typed, encode_converted
 from synod.framework.distributed_system.workers.common._values import NotPlain, decode_value, encode_value
 
@@ -518,6 +520,58 @@ def test_a_small_model_takes_few_calls(base):
     finally:
         sys.setprofile(None)
     assert events.count("call") <= 75
+
+
+class Level(enum.IntEnum):
+    LOW = 1
+    HIGH = 2
+
+    @classmethod
+    def _missing_(cls, value):
+        member = int.__new__(cls, value)
+        member._name_, member._value_ = "OTHER", value
+        return member
+
+
+class Reading(NamedTuple):
+    sensor: str
+    level: Level
+
+
+@pytest.mark.parametrize("row", [Reading, lambda sensor, level: {"sensor": sensor, "level": level}])
+def test_rows_with_enums_take_few_calls(row):
+    """Each program sends the names of its enums and named tuples, so rows that are alike are described only once."""
+    rows, events = [row(f"Küche {number}", Level(1 + number % 2)) for number in range(1000)], []
+    sys.setprofile(lambda _frame, event, _argument: events.append(event))
+    try:
+        payload_of({"rows": rows})
+    finally:
+        sys.setprofile(None)
+    assert events.count("call") <= 7 * len(rows)
+
+
+_PARTS = st.sampled_from([None, 1, "a", b"a", DAY, BERLIN, Decimal(1), Level.LOW, Level.HIGH, Level(7), Level(8)])
+_ROWS = st.recursive(
+    _PARTS,
+    lambda parts: (
+        st.lists(parts, max_size=2)
+        | st.tuples(parts, parts)
+        | st.builds(Reading, parts, parts)
+        | st.dictionaries(st.sampled_from(["a", "b", 3, Level.LOW]), parts, max_size=2)
+    ),
+    max_leaves=3,
+)
+
+
+@given(_ROWS, _ROWS)
+@example(Level(7), Level(8))
+@example((1, Level.LOW), Reading(1, Level.LOW))
+@example({"a": 1}, {3: 1})
+@example([DAY], [Decimal(1)])
+def test_a_row_has_its_own_shape_beside_any_other(first, second):
+    """With the shape of a similar row, a receiver would not notice that a value has changed."""
+    rows = [first, second, first]
+    assert list(itertools.islice(item_shapes(shape_of(rows, ())), 3)) == [shape_of(row, ()) for row in rows]
 
 
 def test_a_secret_default_does_not_travel():

@@ -41,6 +41,7 @@ _COUNTS: Final = struct.Struct(">II")
 _BYTES_PLACEHOLDER: Final = math.nan
 _TEXT_PLACEHOLDER: Final = math.inf
 _PLAIN_TYPES: Final = frozenset({int, bool, type(None)})
+_NAMELESS_TYPES: Final = _PLAIN_TYPES | {str, float, bytes, list, tuple, dict}
 
 _ADVICE: Final = "Use only bytes, strings, finite numbers, booleans, None, lists, and dicts with string keys."
 
@@ -117,8 +118,8 @@ def _detach(value: object, attachments: _Attachments, outer_ids: tuple[int, ...]
     """Check a value, and return a copy that has placeholders. What they stand for is appended to `attachments`."""
     if attachments.walked_bytes > ENCODED_BYTES_MAX:
         raise _TooLarge
-    if isinstance(value, enum.Enum) or (isinstance(value, tuple) and hasattr(value, "_fields")):
-        attachments.has_names = True
+    if type(value) not in _NAMELESS_TYPES and not attachments.has_names:
+        attachments.has_names = isinstance(value, enum.Enum) or (isinstance(value, tuple) and hasattr(value, "_fields"))
     if isinstance(value, str):
         attachments.walked_bytes += len(value)
         if len(value) < _LONG_TEXT_CHARS:
@@ -131,7 +132,7 @@ def _detach(value: object, attachments: _Attachments, outer_ids: tuple[int, ...]
         if not math.isfinite(value):
             raise _Invalid(f"is {value}", is_convertible=False)
         return value
-    if isinstance(value, bytes | bytearray | memoryview):
+    if isinstance(value, (bytes, bytearray, memoryview)):
         attachments.append(bytes(value))
         attachments.walked_bytes += len(attachments[-1])
         return _BYTES_PLACEHOLDER
@@ -141,7 +142,7 @@ def _detach(value: object, attachments: _Attachments, outer_ids: tuple[int, ...]
         raise _Invalid(f"is nested more than {_DEPTH_MAX} levels deep", is_convertible=False)
     if isinstance(value, dict):
         return _detach_from_dict(value, attachments, (*outer_ids, id(value)))
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return _detach_from_list(value, attachments, (*outer_ids, id(value)))
     raise _Invalid(f"is of type {type(value).__name__}", is_convertible=True)
 
