@@ -1,7 +1,8 @@
 """Barriers: wait until a znode is removed, or until all members have entered or left. Compatible with kazoo clients.
 
 The last member to arrive at a double barrier writes all members' names into the znode `ready`, and each member that
-finds its name there has entered.
+finds its name there has entered. Before that, it reads all members' znodes. The other members need not read them, unless they
+share an identifier, so each name has a checksum of the member's identifier.
 
 Differs: in kazoo and in the ZooKeeper recipe, `ready` is empty, and the first member to leave deletes it. A member that
 is disconnected at that time never learns that the round has started, and all members deadlock. After a crash, a stale
@@ -16,6 +17,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
+import zlib
 from collections.abc import Callable
 from functools import partial
 from types import TracebackType
@@ -35,7 +38,7 @@ from synod.base import (
     SynodError,
 )
 from synod.client import EVENT_CREATED, Check, Create, SetData, Stat, Unavailable
-from synod.client._internal import Contender, Watcher, arguments, fenced_write, waiting
+from synod.client._internal import Contender, Watcher, arguments, directories, fenced_write, waiting
 from synod.runtime.must_await import must_await
 from synod.wire import validate_path
 
@@ -46,6 +49,8 @@ READY: Final = "ready"
 """The znode that starts a round; kazoo uses the same name."""
 
 MARK: Final = "__member__"
+
+_CHECKSUM: Final = re.compile(rf"-id([0-9a-f]{{8}}){MARK}")
 
 _HIDDEN: Final = -2
 """Stands for the version of a znode that this client may neither read nor check, because of its ACL."""
@@ -176,6 +181,7 @@ class DoubleBarrier:
         self.members = members
         self._cell = arguments.asyncio_client(cell, "DoubleBarrier", "BlockingDoubleBarrier")
         self._data = arguments.text(identifier, "identifier").encode(errors="surrogatepass")
+        self._checksum = f"{zlib.crc32(self._data):08x}"
         self._contender: Contender | None = None
         self._round: frozenset[str] | None = None
         self._inside = False
@@ -210,7 +216,8 @@ class DoubleBarrier:
                 f"This member has already entered the double barrier {self.path}. Call leave() first."
             )
         timeout = arguments.seconds_or_none(timeout)
-        contender = self._contender = Contender(self._cell, self.path, MARK, self._data)
+        name = f"{self._cell.draw_name()}-id{self._checksum}"
+        contender = self._contender = Contender(self._cell, self.path, MARK, self._data, name=name)
         session_id = self._cell.session_id
         try:
             try:
@@ -260,8 +267,8 @@ class DoubleBarrier:
                         if me.name in earlier:
                             return earlier
                     self._check_open()
-                    if len(names - earlier - {READY}) >= self.members:
-                        present = await self._present(me, names - earlier - {READY})
+                    if self._may_begin_round(me, arrived := names - earlier - {READY}):
+                        present = await self._present(me, arrived)
                         self._check_open()  # `detach` waits for a few round trips only
                         if len(present) >= self.members:
                             await self._let_in(ready, present, version)
@@ -279,6 +286,18 @@ class DoubleBarrier:
                     if me.session_id != self._cell.session_id:
                         raise self._gone()
                     return None  # kazoo's members delete it as soon as the first of them leaves
+
+    def _may_begin_round(self, me: Contender, arrived: frozenset[str]) -> bool:
+        """Whether enough members have arrived, and a later member cannot begin the round in place of this one.
+
+        A later member finds this one in its own list. But if they share an identifier, this one has to confirm its znode.
+        """
+        mine = directories.number_of(me.name)
+        later = [name for name in arrived if MARK in name and directories.number_of(name) > mine]
+        stated = map(_CHECKSUM.search, later)
+        if self._data and any(checksum is None or checksum[1] == self._checksum for checksum in stated):
+            return len(arrived) >= self.members
+        return len(arrived) - len(later) >= self.members
 
     def _check_open(self) -> None:
         self._cell.check_open(f"its place in the double barrier {self.path}")

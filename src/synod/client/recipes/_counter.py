@@ -1,13 +1,16 @@
 """A shared counter, updated by compare-and-set on the znode's version.
 
-Read `Counter.add`, then `_may_have_happened`. The number is stored as ASCII digits, as in kazoo's Counter.
+Read `Counter._try_to_add`, then `_may_have_happened`. The number is stored as ASCII digits, as in kazoo's Counter.
 Ref: Hunt 2010 s2.2 (conditional set by version); kazoo `recipe/counter.py`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+import contextlib
+import weakref
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Final
 
 from synod.base import BadArguments, BadVersion, LockLost, NodeExists, NoNode, OutcomeUnknown, SynodError
 from synod.client import Stat
@@ -18,11 +21,15 @@ from synod.wire import validate_path
 if TYPE_CHECKING:
     from synod.client import Cell
 
+_turns: Final[weakref.WeakValueDictionary[tuple[Cell, str], asyncio.Lock]] = weakref.WeakValueDictionary()
+"""A lock for each client and path with running calls. Programs often create a `Counter` for each call."""
+
 
 class Counter:
     """An integer that many clients can change. Each change is applied exactly once, or raises an error.
 
     Each change is a read and a conditional write, which is retried if another client changed the value in between.
+    The concurrent calls of one client take turns.
 
     Example:
         ```python
@@ -73,27 +80,49 @@ class Counter:
         """
         amount = arguments.whole_number(amount, f"Counter {self.path}: amount")
         while True:
-            number, stat = await self._read()
-            changed = number + amount
-            data = b"%d" % changed
-            try:
-                if stat is None:
-                    await self._cell.create(self.path, data, makepath=True)
-                else:
-                    await self._cell.set(self.path, data, version=stat.version)
-            except BadVersion, NodeExists, NoNode:
-                continue  # another client was faster
-            except LockLost:  # this change was refused
-                raise
-            except OutcomeUnknown as unknown:
-                if await self._may_have_happened(stat):
-                    raise OutcomeUnknown(
-                        f"Counter {self.path}: the response was lost, and either other clients have changed the "
-                        f"counter since or the cell is not responding. {amount} may or may not have been added. Read "
-                        "the value before you retry."
-                    ) from unknown
-                continue
-            return changed
+            async with self._turn():
+                if (changed := await self._try_to_add(amount)) is not None:
+                    return changed
+
+    @contextlib.asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Wait for the earlier attempts of this client. Otherwise, each success would make all other attempts fail.
+
+        Only the znode's version makes a change safe. So a caller may go without its turn, and does in an outage, where it
+        would have to wait for the timeouts of all earlier callers.
+        """
+        self._cell.check_owner()
+        turns = _turns.setdefault((self._cell, self.path), asyncio.Lock())
+        async with contextlib.AsyncExitStack() as stack:
+            if self._cell.state == "connected":
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(self._cell.timeout):
+                        await stack.enter_async_context(turns)
+            yield
+
+    async def _try_to_add(self, amount: int) -> int | None:
+        """Return the new value, or None if the change was not applied and can be retried."""
+        number, stat = await self._read()
+        changed = number + amount
+        data = b"%d" % changed
+        try:
+            if stat is None:
+                await self._cell.create(self.path, data, makepath=True)
+            else:
+                await self._cell.set(self.path, data, version=stat.version)
+        except BadVersion, NodeExists, NoNode:
+            return None  # another client was faster
+        except LockLost:  # this change was refused
+            raise
+        except OutcomeUnknown as unknown:
+            if await self._may_have_happened(stat):
+                raise OutcomeUnknown(
+                    f"Counter {self.path}: the response was lost, and either other clients have changed the "
+                    f"counter since or the cell is not responding. {amount} may or may not have been added. Read "
+                    "the value before you retry."
+                ) from unknown
+            return None
+        return changed
 
     async def _read(self) -> tuple[int, Stat | None]:
         try:

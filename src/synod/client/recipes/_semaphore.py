@@ -7,14 +7,19 @@ more company than it allows. The names come with the listing, and cost no reques
     /exports/...-max1__lease__0000000007    holds the semaphore
     /exports/...-max3__lease__0000000008    waits, because 7 allows only one holder
 
+Any holder may leave first, so the first `limit` waiters watch the whole directory. A later waiter cannot get its turn while the
+`limit` contenders just before it exist, and watches only those. So a release wakes a bounded number of waiters.
+
 Contenders of release 0.11 and earlier state no limit. A holder of kazoo's semaphore has no place in the queue, so it counts
 as an earlier contender, whose limit is the data of the directory.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import re
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from synod.base import LEASE_MARK, NoNode
@@ -30,12 +35,13 @@ _KAZOO_HOLDER: Final = re.compile(r"[0-9a-f]{32}")
 
 
 class _SemaphoreContender(Contender):
-    """A contender that also reads the limit of kazoo's clients, whenever it lists one of them."""
+    """A contender that keeps its latest listing. It also reads the limit of kazoo's clients, whenever it lists one of them."""
 
     kazoo_limit: int | None = None
+    listed: Sequence[str] = ()
 
     async def _list_once(self) -> list[str]:
-        names = await super()._list_once()
+        names = self.listed = await super()._list_once()
         if any(map(_KAZOO_HOLDER.fullmatch, names)):
             data, _ = await self._cell.get(self.directory)
             with contextlib.suppress(ValueError):  # kazoo stores its limit only in a directory that it creates
@@ -46,8 +52,7 @@ class _SemaphoreContender(Contender):
 class Semaphore(Lock):
     """A lock with up to `limit` concurrent holders, in order of arrival. It has the methods and errors of `Lock`.
 
-    Each object holds one slot, so create one for each task. Every waiter watches the whole directory, because any
-    holder may leave first. A semaphore therefore suits a small number of waiters.
+    Each object holds one slot, so create one for each task.
 
     Holders of kazoo's `Semaphore` on the same path count as holders. A kazoo client that acquires at the same moment
     as a synod client can still exceed the limit, so use one library for each semaphore.
@@ -90,12 +95,16 @@ class Semaphore(Lock):
         self._contender = _SemaphoreContender(self._cell, self.path, self.MARK, self._data, name=name)
         return self._contender
 
-    def _blocker(self, me: str, names: list[str]) -> str | None:
+    def _before(self, me: str, names: Sequence[str]) -> list[str]:
+        """Return the earlier contenders, in order."""
         mine = directories.number_of(me)
-        before = sorted(
+        return sorted(
             (n for n in names if self._blocking.search(n) and directories.number_of(n) < mine),
             key=directories.number_of,
         )
+
+    def _blocker(self, me: str, names: list[str]) -> str | None:
+        before = self._before(me, names)
         limits = [self.limit, *(int(stated[1]) for name in before if (stated := _STATED_LIMIT.search(name)))]
         if kazoo_holders := list(filter(_KAZOO_HOLDER.fullmatch, names)):
             before = kazoo_holders + before
@@ -104,11 +113,31 @@ class Semaphore(Lock):
         return before[-1] if len(before) >= min(limits) else None
 
     async def _wait_gone(self, name: str) -> None:  # noqa: ARG002 - any earlier contender may leave first
+        """Wait until this contender may have got its turn."""
+        assert isinstance(self._contender, _SemaphoreContender)
+        me = self._contender.name
+        before = self._before(me, self._contender.listed)
+        if len(before) < 2 * self.limit or not await self._wait_for_one_of(before[-self.limit :]):
+            await self._wait_for_directory(me)
+
+    async def _wait_for_one_of(self, names: list[str]) -> bool:
+        """Wait until one of these contenders has changed or left. Return False if one of them cannot be watched."""
+        paths = [waiting.child_of(self.path, name) for name in names]
+        with waiting.event_queue(self._cell, *paths) as events:
+            reads = await asyncio.gather(
+                *(self._cell.get(path, watch=events.put) for path in paths),
+                return_exceptions=True,  # so that all are answered before the watches are removed
+            )
+            if any(isinstance(read, BaseException) for read in reads):
+                return False
+            await events.wait()
+        return True
+
+    async def _wait_for_directory(self, me: str) -> None:
         """Wait for any change of the directory, unless this contender may hold the lock already."""
         with waiting.event_queue(self._cell, self.path) as events:
             try:
                 names = await self._cell.children(self.path, watch=events.put)
-                me = "" if self._contender is None else self._contender.name
                 if me in names and self._blocker(me, names) is not None:
                     await events.wait()
             except NoNode:
