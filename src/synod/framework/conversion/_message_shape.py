@@ -32,7 +32,7 @@ import functools
 import json
 import typing
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
 from itertools import repeat
 from types import NoneType
@@ -155,7 +155,7 @@ def _merged(items: Iterable[object], shape_of_item: Callable[[Any, Place], Shape
     """Return the distinct shapes of some items. Of the rows that are alike, only the first is examined."""
     distinct: list[Shape] = []
     indexes: dict[str, int] = {}
-    known: dict[Hashable, int] = {}
+    known: dict[object, int] = {}
     order = []
     for item in list(items):  # keeps them alive, so that no `id` is reused
         likeness = _likeness(item)
@@ -168,7 +168,7 @@ def _merged(items: Iterable[object], shape_of_item: Callable[[Any, Place], Shape
     return {"items": distinct, "order": order} if len(distinct) > 1 else {"items": distinct or [None]}
 
 
-def _likeness(value: Any) -> Hashable:
+def _likeness(value: Any) -> object:
     """Return a cheap key that only values of the same shape share."""
     cls: type = type(value)
     if cls in _ONE_SHAPE:
