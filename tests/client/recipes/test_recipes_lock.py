@@ -19,7 +19,6 @@ from synod.base import (
     LocalProtocolError,
     LockLost,
     LockNotAcquired,
-    NoNode,
     NotReadOnly,
     QuotaExceeded,
     UserError,
@@ -33,6 +32,7 @@ from synod.client import (
     BlockingCell,
     BlockingLock,
     Create,
+    Delete,
     _directory,
     connect,
 )
@@ -919,20 +919,19 @@ def test_a_lock_whose_numbers_are_renewed_keeps_its_owner():
 
 async def test_a_lock_is_acquired_while_its_directory_is_deleted(local_hosts, client, root, monkeypatch):
     """The cell deletes the empty directory each time just before the contender is created."""
-    cell, reaper = await client(local_hosts), await client(local_hosts)
-    create, reaped = cell.create_stat, []
+    cell = await client(local_hosts)
+    await cell.ensure_path(root)
+    submit, deletions = cell.submit, []
 
-    async def late(path, *arguments, **options):
-        if options.get("sequential") and len(reaped) < 3:
-            with contextlib.suppress(NoNode):
-                await reaper.delete(root)
-                reaped.append(path)
-        return await create(path, *arguments, **options)
+    def late(request, path, *arguments, **options):
+        if isinstance(request, Create) and path.startswith(f"{root}/") and len(deletions) < 3:
+            deletions.append(submit(Delete(root), root, None))
+        return submit(request, path, *arguments, **options)
 
-    monkeypatch.setattr(cell, "create_stat", late)
+    monkeypatch.setattr(cell, "submit", late)
     async with cell.lock(root) as lock:
         assert lock.is_valid
-    assert len(reaped) == 3
+    assert await asyncio.gather(*deletions) == [None] * 3
 
 
 @pytest.mark.parametrize("kind", ["lock", "lock in a new directory", "double barrier", "limit"])
