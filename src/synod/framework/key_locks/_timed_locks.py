@@ -34,9 +34,8 @@ async def acquire_in_time(lock: Lock, seconds: float) -> bool:
 
 async def release_in_time(lock: Lock) -> None:
     """Release a lock; if the cell does not answer in time, in the background."""
-    with contextlib.suppress(TimeoutError, SynodError):  # a closed client has ended its session, and the lock with it
-        async with asyncio.timeout(RELEASE_S):
-            await lock.release()
+    with contextlib.suppress(SynodError):  # a closed client has ended its session, and the lock with it
+        await lock.release_within(RELEASE_S)
 
 
 async def token_of_holder(cell: Cell, path: str) -> int | None:
