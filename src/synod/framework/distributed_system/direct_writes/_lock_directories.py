@@ -21,8 +21,9 @@ from synod.client.recipes import Lock
 
 from ._recent import Recent
 
-_EXPECTED_S: Final = 0.25
-"""Short, because the cell deletes empty directories every few seconds, and so does any system's direct write to the key."""
+_EXPECTED_S: Final = 1.0
+"""The cell deletes empty directories every 10 s, so at most one guess in ten is wrong for that reason. A shorter time would
+not cover a busy key whose requests are spread over several workers. Any system's direct write deletes the directory too."""
 
 
 class LockDirectories:
