@@ -49,17 +49,32 @@ def described_by(path: bytes) -> bytes:
     )
 
 
+def _limit(limits: dict[bytes, int], *, hard: bytes, soft: bytes) -> int:
+    limit = limits.get(hard, -1)
+    return limit if limit >= 0 else limits.get(soft, -1)
+
+
 class Quota:
     """The limits of one path, and its current usage."""
 
-    __slots__ = ("is_over", "limits", "path", "size", "znodes")
+    __slots__ = ("is_over", "limits", "path", "size", "size_max", "znodes", "znodes_max")
 
     def __init__(self, path: bytes, limits: dict[bytes, int]) -> None:
         self.path = path
-        self.limits = limits
+        self.set_limits(limits)
         self.znodes = 0
         self.size = 0
         self.is_over = False  # whether it was reported that a soft limit is exceeded
+
+    def set_limits(self, limits: dict[bytes, int]) -> None:
+        """Replace the limits. `znodes_max` and `size_max` are the hard limits, or else the soft ones; -1 is no limit."""
+        self.limits = limits
+        self.znodes_max = _limit(limits, hard=b"countHardLimit", soft=b"count")
+        self.size_max = _limit(limits, hard=b"byteHardLimit", soft=b"bytes")
+
+    def is_exceeded_with(self, znodes: int, size: int) -> bool:
+        """Whether the usage would be above any limit with this many more znodes and bytes."""
+        return 0 <= self.znodes_max < self.znodes + znodes or 0 <= self.size_max < self.size + size
 
     def refuses(self, znodes: int, size: int) -> bool:
         """Whether a write that adds this many znodes and bytes would exceed a hard limit, or leave it exceeded."""
@@ -70,13 +85,10 @@ class Quota:
 
     def excess(self, spare: int = 0) -> str:
         """What exceeds a limit, or comes within `spare` percent of it; empty if nothing does."""
-        for name, hard, have, unit in (
-            (b"count", b"countHardLimit", self.znodes, "znodes"),
-            (b"bytes", b"byteHardLimit", self.size, "bytes of values"),
+        for limit, have, unit in (
+            (self.znodes_max, self.znodes, "znodes"),
+            (self.size_max, self.size, "bytes of values"),
         ):
-            limit = self.limits.get(hard, -1)
-            if limit < 0:
-                limit = self.limits.get(name, -1)
             if 0 <= limit < have + (limit * spare + 99) // 100:
                 return f"{self.path.decode()} has {have} {unit}, and its quota is {limit}"
         return ""
@@ -88,16 +100,23 @@ class Quotas:
     Invariant: starting at feature level 2, `table` has an entry for each znode that defines a quota.
     """
 
-    __slots__ = ("_nodes", "notices", "table")
+    __slots__ = ("_latest_path", "_latest_quota", "_nodes", "notices", "table")
 
     def __init__(self, nodes: dict[bytes, Znode]) -> None:
         self._nodes = nodes
         self.table: dict[bytes, Quota] = {}
         self.notices: list[str] = []
         """Soft limits that were exceeded; the replica logs them."""
+        self._latest_path: bytes | None = None  # a write asks for its quota twice: to check it, and to charge it
+        self._latest_quota: Quota | None = None
 
     def above(self, path: bytes) -> Quota | None:
         """The quota for which a znode counts: that of the deepest path which contains it."""
+        if path != self._latest_path:
+            self._latest_path, self._latest_quota = path, self._find_above(path)
+        return self._latest_quota
+
+    def _find_above(self, path: bytes) -> Quota | None:
         while True:
             found = self.table.get(path)
             if found is not None:
@@ -114,7 +133,7 @@ class Quotas:
     def refuses(self, path: bytes, znodes: int, size: int) -> bool:
         """Whether a hard limit forbids a write that adds this many znodes and bytes."""
         quota = self.above(path)
-        return quota is not None and quota.refuses(znodes, size)
+        return quota is not None and quota.is_exceeded_with(znodes, size) and quota.refuses(znodes, size)
 
     def charge(self, path: bytes, znodes: int, size: int) -> None:
         """Count a write that was made."""
@@ -124,7 +143,8 @@ class Quotas:
         quota.znodes += znodes
         quota.size += size
         if not quota.is_over:
-            self._report(quota)
+            if quota.is_exceeded_with(0, 0):
+                self._report(quota)
         elif not quota.excess(spare=10):  # else a load at the limit would fill the log
             quota.is_over = False
 
@@ -155,6 +175,7 @@ class Quotas:
         path = limited_by(limits.path)
         outer = self.above(path)
         quota = self.table[path] = Quota(path, limits_in(limits.data))
+        self._latest_path = None
         for _ in self._count(quota):
             pass
         if outer is not None:
@@ -165,13 +186,14 @@ class Quotas:
     def change(self, limits: Znode) -> None:
         """Take the limits from a znode whose value has changed."""
         quota = self.table[limited_by(limits.path)]
-        quota.limits = limits_in(limits.data)
+        quota.set_limits(limits_in(limits.data))
         quota.is_over = False
         self._report(quota)
 
     def end(self, path: bytes) -> None:
         """End the quota of a path. What counted for it counts for the quota above it."""
         quota = self.table.pop(path)
+        self._latest_path = None
         outer = self.above(path)
         if outer is not None:
             outer.znodes += quota.znodes
@@ -186,6 +208,7 @@ class Quotas:
                 self.table[path] = Quota(path, limits_in(node.data))
             if number % _COUNTED_PER_STEP == 0:
                 yield
+        self._latest_path = None
         for path in sorted(self.table):
             yield from self._count(self.table[path])
             self._report(self.table[path])

@@ -77,6 +77,7 @@ MASKED_BYTES: Final = 25
 
 _ONE_READ: Final = struct.Struct(">i5xi")  # in a multi-read: the operation, and the length of its path
 _READS_OF_MULTI: Final = (OP_GET_DATA, OP_GET_CHILDREN)
+_GET_DATA_OK: Final = HEADER.pack(OP_GET_DATA, False, OK)
 _NOT_THERE: Final = HEADER.pack(OP_ERROR, False, ERR_NO_NODE) + INT.pack(ERR_NO_NODE)
 
 _NO_XID: Final = 0
@@ -427,13 +428,16 @@ class Reader:
         self._state.effort += len(wanted) * READ_BYTES
         parts: list[bytes] = []
         size = 0
-        nodes = self._state.nodes
+        nodes, encode_value = self._state.nodes, self._marked
         for op, path, watch in wanted:
-            if path and path not in nodes:
+            node = nodes.get(path or ROOT)
+            if node is None:
                 part = _NOT_THERE
+            elif op == OP_GET_DATA and not watch and node.acl.world & PERM_READ:  # most reads, for speed
+                part = _GET_DATA_OK + encode_value(node)
             else:
                 if op == OP_GET_DATA:
-                    body = self._get_one(path, watch, session, conn, DATA, self._marked)
+                    body = self._get_one(path, watch, session, conn, DATA, encode_value)
                 else:
                     body = self._get_one(path, watch, session, conn, CHILD, names_bytes)
                 if isinstance(body, int):
