@@ -36,12 +36,12 @@ LEASE_MARK: Final = "__lease__"
 """The marker of a semaphore's lease."""
 
 
-_PLAIN_PATH: Final = re.compile(r"/[\w/.~-]*", re.ASCII)
+_PLAIN_KEY: Final = re.compile(r"[\w/:~-][\w/:.~-]*", re.ASCII)
 
 
 def state_znode_name(key: str) -> str:
     """Return the name of the znode that holds a key's state."""
-    if _PLAIN_PATH.fullmatch(key):  # most keys, for which `quote` takes five times as long
-        return key.replace("/", "%2F")
+    if _PLAIN_KEY.fullmatch(key):  # most keys, for which `quote` takes five times as long
+        return key.replace("/", "%2F").replace(":", "%3A")
     name = quote(key.encode("utf-8", "surrogatepass"), safe="")
     return name if name.strip(".") else f"={name}"  # "", "." and ".." are no names of znodes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 
 from framework.service.service_world import client_of
 from synod.service import AsyncDistributedSystem, Request
@@ -17,15 +18,27 @@ def is_direct(request):
     return isinstance(request, Multi) and len(request.changes) > 2 and isinstance(request.changes[0], SetData | Check)
 
 
+def has_marker(transaction):
+    return "/%marker-" in transaction.changes[1].path
+
+
+def keys_in(transaction):
+    """Return the paths of the keys that a transaction writes."""
+    return {change.path for change in transaction.changes if re.search("/keys/../.", change.path)}
+
+
 class Client:
     """A system whose requests are recorded. Each of `intercepts` takes the place of sending one direct transaction."""
 
     def __init__(self, cell, system):
         self.cell, self.system, self.sent, self.intercepts = cell, system, [], []
+        self.transactions = []
         submit = cell.submit
 
         def recording(request, *args, **options):
             self.sent.append(type(request).__name__)
+            if is_direct(request):
+                self.transactions.append(request)
             if self.intercepts and is_direct(request):
                 intercept = self.intercepts.pop(0)
                 return asyncio.ensure_future(intercept(lambda: submit(request, *args, **options)))

@@ -85,9 +85,14 @@ class RefusedError(Exception):
 
 
 class History:
-    """What all callers have seen. With `trusts_leases`, no session ends before its timeout."""
+    """What all callers have seen.
 
-    def __init__(self, clock, *, trusts_leases):
+    With `trusts_leases`, no session ends before its timeout. With `has_batches`, most calls are `write_many` with further keys, or
+    the calls that conflict with it.
+    """
+
+    def __init__(self, clock, *, trusts_leases, has_batches=False):
+        self._has_batches = has_batches
         self._clock, self._trusts_leases = clock, trusts_leases
         self._values = map(str, itertools.count())
         self._steps, self._holds = defaultdict(list), defaultdict(list)
@@ -95,6 +100,9 @@ class History:
         self._operations += [self.lock, self.get_lock, *[self.update] * 4]
         self._operations += [self.update_both, self.read_both, self.write_with_a_lifetime, self.write_guarded]
         self._operations += [self.write_many, self.items, *[self.read_with_an_age] * 3]
+        if has_batches:
+            self._operations = [*[self.write_many] * 4, self.lock, self.lock, self.update, self.write, self.read]
+            self._operations += [self.items, self.write_with_a_lifetime, self.read_with_an_age]
         self._snapshots, self._joint_updates = set(), {}
         self._knowledge, self._aged_reads = {}, defaultdict(list)
         self.results = []
@@ -226,6 +234,8 @@ class History:
     async def write_many(self, system, _key, rng):
         """The writes are independent, so each may have been saved if the call fails halfway."""
         values = {key: next(self._values) for key in KEYS}
+        if self._has_batches:
+            values |= dict.fromkeys(range(rng.choice([14, 64, 64])), values["a"])
         with self._writing(system, "a", values["a"], [ANYTHING]), self._writing(system, "b", values["b"], [ANYTHING]):
             try:
                 await system.write_many(values, ttl_s=rng.choice([None, None, 3600]))

@@ -13,10 +13,9 @@ import pytest
 
 import synod
 from _waiting import wait_for, wait_until
-from framework.distributed_system.system_clients import NODES, client, simulated
+from framework.distributed_system.system_clients import NODES, client, keys_in, simulated
 from framework.distributed_system.system_twins import opened
 from synod.formats.state import Layout
-from synod.framework.distributed_system.direct_writes._direct_commits import DirectCommits
 from synod.framework.key_locks import lock_path
 
 
@@ -37,17 +36,16 @@ async def send_late(send):
     return await send()
 
 
-@pytest.fixture
-def transactions(monkeypatch):
-    """The number of keys in each direct transaction."""
-    sizes, submit = [], DirectCommits._submit
+@pytest.fixture(params=[True, False], ids=["batches", "singly"])
+def has_batches(request, monkeypatch):
+    """Without batches, a call makes the single writes that it makes for the keys that its batches leave out."""
+    if not request.param:
+        monkeypatch.setattr("synod.framework.distributed_system._many_writes._BATCH_KEYS_MIN", 1_000_000)
+    return request.param
 
-    def counting(self, guards, plans):
-        sizes.append(len(plans))
-        return submit(self, guards, plans)
 
-    monkeypatch.setattr(DirectCommits, "_submit", counting)
-    return sizes
+def sizes_of(transactions):
+    return [len(keys_in(transaction)) for transaction in transactions]
 
 
 # -- results ------------------------------------------------------------------------------------------
@@ -72,10 +70,11 @@ async def test_many_keys_take_few_requests(hosts):
     async with client(hosts) as ours:
         ours.sent.clear()
         await ours.system.write_many(numbered(1000))
-        assert ours.sent.count("Multi") == 16
+        assert ours.sent.count("Multi") == 1
+        assert len(ours.sent) < 15
         ours.sent.clear()
         assert dict(await ours.system.items()) == numbered(1000)
-        assert ours.sent.count("MultiRead") < 25
+        assert len(ours.sent) < 10
 
 
 async def test_items_reads_a_page_whose_values_exceed_a_frame(hosts, unique):
@@ -261,6 +260,21 @@ async def test_a_lost_lock_of_the_caller_is_not_acquired_again(hosts):
         assert await ours.system.read(["own", "later"]) == [None, None]
 
 
+@simulated
+async def test_a_small_call_saves_nothing_after_its_block_has_lost_its_lock(hosts):
+    async def lose_the_lock(send):
+        await ours.cell.delete(lock.fence())
+        return await send()
+
+    async with client(hosts) as ours:
+        with contextlib.suppress(synod.LockLost):
+            async with ours.system.lock("import") as lock:
+                ours.intercepts = [lose_the_lock]
+                with pytest.raises(synod.LockLost, match="'import'"):
+                    await ours.system.write_many(numbered(5))
+        assert await ours.system.keys() == []
+
+
 def test_a_block_that_loses_its_lock_halfway_saves_no_further_key_and_logs_once(caplog):
     async def run(hosts):
         async def lose_the_lock(send):
@@ -271,9 +285,9 @@ def test_a_block_that_loses_its_lock_halfway_saves_no_further_key_and_logs_once(
             with contextlib.suppress(synod.LockLost):
                 async with ours.system.lock("import") as lock:
                     ours.intercepts = [send_now, lose_the_lock]
-                    with pytest.raises(synod.LockLost, match=r"64 of 1,000 keys.*'import'") as raised:
-                        await ours.system.write_many(numbered(1000))
-            assert dict(await ours.system.items()) == numbered(64)
+                    with pytest.raises(synod.LockLost, match=r"1,000 of 3,000 keys.*'import'") as raised:
+                        await ours.system.write_many(numbered(3000))
+            assert dict(await ours.system.items()) == numbered(1000)
             assert "Nothing was saved" not in str(raised.value)
             assert warnings_in(caplog) == [str(raised.value)]
 
@@ -309,16 +323,18 @@ async def test_after_lock_lost_only_a_plain_block_writes_other_keys(twin, cell, 
 # -- failures and interruptions -----------------------------------------------------------------------
 
 
-@simulated
-async def test_no_write_begins_after_a_failure(hosts):
-    async with client(hosts) as ours:
-        await ours.cell.create(Layout("system:default").key_path("foreign"), b"not a state")
-        with pytest.raises(synod.OutcomeUnknown, match="not written by synod") as raised:
-            await ours.system.write_many({"foreign": 1} | numbered(3000))
-        await asyncio.sleep(1)
-        saved = len(await ours.system.keys("k"))
-        assert saved < 3000
-        assert f"at least {saved:,} of 3,001 keys" in str(raised.value)
+def test_no_write_begins_after_a_failure(has_batches):
+    async def run(hosts):
+        async with client(hosts) as ours:
+            await ours.cell.create(Layout("system:default").key_path("foreign"), b"not a state")
+            with pytest.raises(synod.OutcomeUnknown, match="not written by synod") as raised:
+                await ours.system.write_many({"foreign": 1} | numbered(5000))
+            await asyncio.sleep(1)
+            saved = len(await ours.system.keys("k"))
+            assert saved < 3000
+            assert f"at least {saved:,} of 5,001 keys" in str(raised.value)
+
+    simulated(run)()
 
 
 @simulated
@@ -339,8 +355,8 @@ async def test_the_timeout_limits_the_whole_call(hosts):
     async with client(hosts) as ours:
         ours.intercepts, clock = [send_late] * 100, asyncio.get_running_loop().time
         began = clock()
-        with pytest.raises(synod.OutcomeUnknown, match="of 2,000 keys"):
-            await ours.system.write_many(numbered(2000), timeout=2.2)
+        with pytest.raises(synod.OutcomeUnknown, match="of 6,000 keys"):
+            await ours.system.write_many(numbered(6000), timeout=2.2)
         assert 2.2 <= clock() - began < 3
 
 
@@ -353,8 +369,8 @@ def test_a_canceled_call_ends_its_writes_and_logs_once(caplog):
 
         async with client(hosts) as ours, client(hosts) as other:
             async with other.system.lock("busy"):
-                ours.intercepts = [send_now] * 4 + [cancel]
-                writing = asyncio.create_task(ours.system.write_many({"busy": 1} | numbered(1000)))
+                ours.intercepts = [send_now, cancel]
+                writing = asyncio.create_task(ours.system.write_many({"busy": 1} | numbered(3000)))
                 await asyncio.wait([writing])
                 assert writing.cancelled()
                 seen = ours.cell.session.last_zxid
@@ -365,7 +381,7 @@ def test_a_canceled_call_ends_its_writes_and_logs_once(caplog):
             await asyncio.sleep(1)
             assert await other.system.keys() == saved
             [warning] = warnings_in(caplog)
-            assert "interrupted after saving at least 255 of 1,001 keys" in warning
+            assert "interrupted after saving at least 999 of 3,001 keys" in warning
 
     simulated(run)()
 
@@ -379,6 +395,7 @@ def test_ctrl_c_ends_the_writes_before_the_caller_continues(local_hosts, unique,
     with (
         synod.DistributedSystem(NODES, local_hosts, namespace=unique) as system,
         synod.DistributedSystem(NODES, local_hosts, namespace=unique) as other,
+        other.lock("k19999"),  # so that the call cannot end first
     ):
         interrupter = threading.Thread(target=interrupt)
         interrupter.start()
@@ -393,59 +410,57 @@ def test_ctrl_c_ends_the_writes_before_the_caller_continues(local_hosts, unique,
 
 @pytest.mark.parametrize("ttl_s", [None, 600])
 async def test_close_ends_the_call_with_a_count(twin, local_hosts, unique, caplog, ttl_s):
-    async with opened(twin, local_hosts, namespace=unique) as system:
+    async with (
+        opened(twin, local_hosts, namespace=unique) as system,
+        client(local_hosts, namespace=unique) as other,
+        other.system.lock("k19999"),  # so that the call cannot end first
+    ):
         if twin is synod.DistributedSystem:
             writing = asyncio.to_thread(system.system.write_many, numbered(20_000), ttl_s=ttl_s)
         else:
             writing = system.write_many(numbered(20_000), ttl_s=ttl_s)
         writing = asyncio.ensure_future(writing)
-        async with client(local_hosts, namespace=unique) as other:
-            while await other.read("k00100") is None:
-                assert not writing.done()
-            await system.close()
-            with pytest.raises(synod.OutcomeUnknown):
-                await writing
-            [warning] = warnings_in(caplog)
-            counted = int(warning.partition("at least ")[2].split()[0].replace(",", ""))
-            assert 0 < counted <= len(await other.system.keys()) <= counted + 128
+        while await other.read("k01000") is None:  # in the second batch
+            assert not writing.done()
+        await system.close()
+        with pytest.raises(synod.OutcomeUnknown):
+            await writing
+        [warning] = warnings_in(caplog)
+        counted = int(warning.partition("at least ")[2].split()[0].replace(",", ""))
+        assert 0 < counted <= len(await other.system.keys()) <= counted + 1000
 
 
 # -- sharing ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("calls", "every", "rejected_max"), [(1, 20, 0), (4, 1100, 1)])
-def test_existing_keys_among_new_ones_waste_few_transactions_and_take_no_lock(transactions, calls, every, rejected_max):
+def test_existing_keys_among_new_ones_waste_no_transaction():
     async def run(hosts):
         keys = [*numbered(2000)]
         async with client(hosts) as ours, client(hosts) as other:
-            await other.system.write_many(dict.fromkeys(keys[every - 1 :: every], 0))
-            transactions.clear()
-            ours.sent.clear()
-            await asyncio.gather(*(ours.system.write_many(dict.fromkeys(keys[n::calls], 1)) for n in range(calls)))
-            assert "GetChildren" not in ours.sent
-            assert sum(transactions) <= len(keys) + 64 * rejected_max
+            await other.system.write_many(dict.fromkeys(keys[19::20], 0))
+            await ours.system.write_many(dict.fromkeys(keys, 1))
+            assert sizes_of(ours.transactions) == [1000, 1000]
 
     simulated(run)()
 
 
-def test_one_large_value_does_not_shrink_the_transactions(transactions):
-    async def run(hosts):
-        async with client(hosts) as ours:
-            await ours.system.write_many({"large": "v" * 65_000} | numbered(639))
-
-    simulated(run)()
-    assert transactions == [64] * 10
+@simulated
+async def test_one_large_value_does_not_shrink_the_transactions(hosts):
+    async with client(hosts) as ours:
+        await ours.system.write_many({"large": "v" * 65_000} | numbered(1999))
+        assert sizes_of(ours.transactions) == [1000, 1000]
 
 
 @pytest.mark.parametrize(("count", "value"), [(1000, 1), (60, "v" * 65_000)], ids=["small", "large"])
-def test_another_write_waits_for_two_transactions_and_the_one_in_flight(transactions, count, value):
+def test_another_write_waits_for_two_transactions_and_the_one_in_flight(has_batches, count, value):
     async def run(hosts):
         async with client(hosts) as ours:
-            writing = asyncio.create_task(ours.system.write_many(dict.fromkeys(numbered(count), value)))
-            await wait_until(lambda: transactions, every_s=0.0001)
-            before = len(transactions)
+            values = dict.fromkeys(numbered(count * (5 if has_batches and value == 1 else 1)), value)
+            writing = asyncio.create_task(ours.system.write_many(values))
+            await wait_until(lambda: ours.transactions, every_s=0.0001)
+            before = len(ours.transactions)
             await ours.system.write("other", 1)
-            assert len(transactions) - before <= 3
+            assert len(ours.transactions) - before <= 3
             assert not writing.done()
             await writing
 

@@ -1,6 +1,8 @@
 """`write_many` and `items` work wherever named nodes run, and at the limits of a frame."""
 
 import asyncio
+import json
+import os
 import subprocess
 import sys
 import time
@@ -10,16 +12,22 @@ from types import SimpleNamespace
 import pytest
 
 import synod
+from _cells import Replica
 from _peers import JVM, ZooKeeper
 from _waiting import PATIENCE_S, wait_until
+from framework.distributed_system.system_clients import client, has_marker
 from framework.distributed_system.system_twins import NODES, opened
 from framework.state.simulated_service import repeatable_writes
+from releases import previous_source
+from synod.admin import AdminClient, ReplicaEndpoint
 from synod.base import SECOND
 from synod.certs import Secret
+from synod.formats.state import Layout
 from synod.framework.distributed_system.backends import _choice, _edge
 from synod.framework.state.cell._key_sweep import KeySweep
 from synod.server import free_ports
 from synod.sim import Simulation
+from synod.tools.backup import CellBackups, open_output, read_selection, restore_online, verify
 from tools.sim.site_world import PLAN, SITE, cut, site, with_site
 
 VALUES = {f"sku/{number:03}": number for number in range(150)}
@@ -35,6 +43,21 @@ with synod.DistributedSystem(["a", "b", "c"], join=False) as system:
         assert dict(system.items(prefix)) == values
 
     gevent.joinall([gevent.spawn(load, prefix) for prefix in "ab"], raise_error=True)
+"""
+
+PREVIOUS_HOLDER = """
+import select, sys, time, synod
+
+with synod.DistributedSystem(["a", "b", "c"], sys.argv[1], namespace=sys.argv[2], session_timeout_ms=30_000) as system:
+    number = 0
+    while not select.select([sys.stdin], [], [], 0.05 * (number % 4))[0]:
+        number += 1
+        with system.lock(key := f"sku/{number % 150:03}", timeout=60):
+            before = system.read(key)
+            time.sleep(0.05)
+            assert system.read(key) == before, "a value has changed under its lock"
+        system.write("own", number, timeout=60)
+    assert dict(system.items("sku/")) == {f"sku/{number:03}": "last" for number in range(150)}
 """
 
 TYPED = """
@@ -97,11 +120,100 @@ async def test_items_omits_an_expired_key_whose_znode_may_remain(hosts, unique, 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("event", ["a late lock", "a new namespace"])
+async def test_a_server_rejects_a_batch_whose_marker_is_outdated(hosts, unique, event):
+    async def lock_first(send):
+        if event == "a new namespace":
+            [marker] = await other.cell.children(namespace)
+            await other.cell.multi([synod.Delete(f"{namespace}/{marker}"), synod.Delete(namespace)])
+        await lock.acquire()
+        return await send()
+
+    namespace = f"/locks/{unique}"
+    async with client(hosts, namespace=unique, lock_timeout=PATIENCE_S) as ours, client(hosts) as other:
+        lock, ours.intercepts = other.cell.lock(f"{namespace}/late"), [lock_first]
+        writing = asyncio.create_task(ours.system.write_many({"late": 1} | VALUES))
+        await wait_until(lambda: ours.system.keys("sku/"))
+        assert await ours.read("late") is None
+        await lock.release()
+        await writing
+        assert await ours.system.items() == [("late", 1), *VALUES.items()]
+        assert has_marker(ours.transactions[0])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_default", [False, True], ids=["ttl_s", "state_ttl_s"])
+async def test_the_keys_of_a_batch_expire_and_their_znodes_are_deleted(hosts, unique, is_default):
+    async def are_deleted():
+        async with client(hosts, namespace=unique) as sweeper:  # on ZooKeeper, a start sweeps without pauses
+            paths = [Layout(f"system:{unique}").key_path(key) for key in VALUES]
+            return not any(await asyncio.gather(*map(sweeper.cell.exists, paths)))
+
+    async with client(hosts, namespace=unique) as ours:
+        await ours.system.write_many(dict.fromkeys([*VALUES][::2], "permanent"))
+    async with client(hosts, namespace=unique, state_ttl_s=1 if is_default else None) as ours:
+        await ours.system.write_many(
+            VALUES | {"long": 1}, ttl_s={"long": 600} | ({} if is_default else dict.fromkeys(VALUES, 1))
+        )
+        assert [*map(has_marker, ours.transactions)] == [True]
+    await wait_until(are_deleted, every_s=0.5)
+    async with client(hosts, namespace=unique) as ours:
+        assert await ours.system.items() == [("long", 1)]
+
+
+@pytest.mark.slow
+@pytest.mark.requires("previous-release")
+async def test_batches_respect_the_locks_of_the_previous_release_which_reads_their_values(hosts, unique):
+    command = [sys.executable, "-c", PREVIOUS_HOLDER, hosts, unique]
+    environment = os.environ | {"PYTHONPATH": str(previous_source())}
+    holder = await asyncio.create_subprocess_exec(*command, env=environment, stdin=subprocess.PIPE)
+    try:
+        async with client(hosts, namespace=unique, lock_timeout=PATIENCE_S) as ours:
+            await wait_until(lambda: ours.read("own"))
+            number = 0
+            while holder.returncode is None and await ours.read("own") < 12:
+                number += 1
+                await ours.system.write_many(dict.fromkeys(VALUES, number), ttl_s=600 if number % 3 else None)
+            await ours.system.write_many(dict.fromkeys(VALUES, "last"), ttl_s=600)
+            assert any(map(has_marker, ours.transactions))
+    finally:
+        holder.stdin.close()
+        assert await holder.wait() == 0
+
+
+@pytest.mark.slow
+async def test_a_marker_is_no_lock_and_no_part_of_a_restore(tmp_path):
+    async def look_at_the_marker(send):
+        [marker] = await ours.cell.children("/locks/default")
+        command = [sys.executable, "-m", "synod", "locks", "--json", "--cell", replica.hosts]
+        shown = json.loads(await asyncio.to_thread(subprocess.check_output, command))
+        seen.append((marker.startswith("%marker-"), shown["locks"], shown["idle"], dict(await ours.system.locks)))
+        with open_output(file, force=False, warn=warnings.append) as output:
+            backups.take(output)
+        return await send()
+
+    seen, warnings, file = [], [], str(tmp_path / "backup.synod")
+    reports = {"warn": warnings.append, "progress": lambda _: None}
+    with Replica(tmp_path) as replica:
+        endpoint = ReplicaEndpoint(1, f"127.0.0.1:{replica.http_port}", leads=True)
+        backups = CellBackups(replicas=[endpoint], connect=AdminClient, timeout=PATIENCE_S, **reports)
+        async with client(replica.hosts) as ours:
+            ours.intercepts = [look_at_the_marker]
+            await ours.system.write_many(VALUES)
+            assert (seen, verify(file).damage) == ([(True, [], 0, {})], [])
+            await restore_online(
+                ours.cell, read_selection(file, below="/locks", warn=warnings.append), force=True, **reports
+            )
+            assert await ours.cell.children("/locks/default") == []
+
+
+@pytest.mark.slow
 async def test_nodes_inside_the_process_trace_and_keep_the_values_and_need_a_majority(twin, tmp_path, capsys):
     async with opened(twin, data_dir=tmp_path, trace=True) as system:
         capsys.readouterr()
         await system.write_many(VALUES)
-        assert "sku/128" in capsys.readouterr().out
+        trace = capsys.readouterr().out
+        assert ("write 'sku/000' = 0" in trace, "and 146 more" in trace, "marker" in trace) == (True, True, False)
     async with opened(twin, data_dir=tmp_path) as system:
         assert await system.items() == [*VALUES.items()]
         for node in NODES[:2]:

@@ -12,14 +12,17 @@ import math
 import random
 import threading
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
 import synod
 from _old_znodes import HIGHEST, LAST, age_by_seed, seeds_of
 from _waiting import PATIENCE_S, wait_for
+from framework.distributed_system.system_clients import Client, has_marker, keys_in
 from framework.distributed_system.system_history import (
     AGES_S,
     GUARDED,
@@ -32,6 +35,7 @@ from framework.distributed_system.system_history import (
 from framework.distributed_system.system_twins import NODES, Blocking, run_blocking
 from synod.framework.key_locks import lock_path
 from synod.sim import Plan, check
+from synod.tools.sim import Oracles
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 8))]
 
@@ -198,6 +202,78 @@ def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
         with pytest.MonkeyPatch.context() as patch:
             age_by_seed(patch, seed)
             check(scenario, seeds=[seed], plan=plan, seconds=20)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seeds", [range(2), *(pytest.param(range(n, n + 10), marks=pytest.mark.thorough) for n in range(2, 42, 10))]
+)
+def test_batches_through_lost_responses_lost_sessions_and_changing_namespaces(seeds):
+    """Random faults seldom hit a batch, so each batch can also meet a fault of its own. In odd seeds, the namespace runs out of numbers."""
+    namespace, reached, applies = "/locks/default", Counter(), Oracles.applies
+
+    def near_the_maximum(oracles, machine, slot, batch, before):
+        applies(oracles, machine, slot, batch, before)
+        if (znode := before.nodes.get(namespace.encode())) is not None and 10 < znode.creates < 2**30:
+            before.touch(znode)
+            znode.creates = 2**31 - 200
+
+    def scenario(world):
+        history, rng = History(lambda: world.now, trusts_leases=True, has_batches=True), random.Random(world.seed)
+
+        async def delete_namespace(cell):
+            """This fails if a lock has a contender."""
+            with contextlib.suppress(synod.SynodError):
+                paths = [f"{namespace}/{name}" for name in await cell.children(namespace)]
+                await cell.multi([*map(synod.Delete, [*paths, namespace])])
+                reached["a deleted namespace"] += 1
+
+        async def unreliably(number, client, send):
+            transaction, fate = client.transactions[-1], rng.random()
+            if len(keys_in(transaction)) < 10:
+                return await send()
+            proof = "a marker" if has_marker(transaction) else "a proof for each key"
+            if fate < 0.1:
+                await delete_namespace(client.cell)
+            elif fate < 0.4:
+                await asyncio.sleep(rng.random() / 10)  # for the lock of another process
+            result = None if fate > 0.95 else await send()
+            if isinstance(result, int) and any(path.endswith(("/a", "/b")) for path in keys_in(transaction)):
+                reached[proof] += 1
+            if fate > 0.8:
+                reached["a lost response"] += 1
+                if 0.9 < fate < 0.97:
+                    reached["a lost session"] += 1
+                    processes[number].cut(3)
+                raise synod.OutcomeUnknown("the connection was lost")
+            return result
+
+        async def caller(system, rng):
+            for _ in range(30):
+                await history.call_or_cancel(system, rng)
+                await asyncio.sleep(rng.choice([0, 0.05, 0.5]))
+
+        async def process(number):
+            async with contextlib.AsyncExitStack() as stack:
+                while True:
+                    with contextlib.suppress(synod.SynodError):
+                        cell = await stack.enter_async_context(synod.connect(world.hosts, session_timeout_ms=2_000))
+                        system = await stack.enter_async_context(synod.AsyncDistributedSystem(NODES, cell))
+                        break
+                client = Client(cell, system)
+                client.intercepts = [partial(unreliably, number, client)] * 10_000
+                await asyncio.gather(*(caller(system, random.Random(f"{world.seed} {number} {n}")) for n in range(2)))
+
+        processes = [world.process(process, number) for number in range(2)]
+        world.at_end(history.verify)
+
+    plan = replace(Plan.calm(), client_cuts=True, client_pauses=True, resets=True, crashes=True, partitions=True)
+    for seed in seeds:
+        with pytest.MonkeyPatch.context() as patch:
+            if seed % 2:
+                patch.setattr(Oracles, "applies", near_the_maximum)
+            check(scenario, seeds=[seed], plan=plan, seconds=20)
+    assert len(reached) == 5, reached
 
 
 def test_a_seed_repeats_the_run_of_a_system(monkeypatch):

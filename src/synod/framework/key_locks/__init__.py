@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from ._lock_paths import LOCKS, NAMESPACE_DEFAULT, Key, key_bytes, key_name, key_text, lock_path
+from ._lock_paths import LOCKS, MARKER, NAMESPACE_DEFAULT, Key, key_bytes, key_name, key_text, lock_path
 from ._timed_locks import (
     REQUEST_LOCK,
     TRY_S,
@@ -18,6 +18,7 @@ from ._timed_locks import (
 
 __all__ = [
     "LOCKS",
+    "MARKER",
     "NAMESPACE_DEFAULT",
     "REQUEST_LOCK",
     "TRY_S",

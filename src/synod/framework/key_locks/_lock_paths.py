@@ -19,6 +19,9 @@ Key = str | bytes | int | UUID
 LOCKS: Final = "/locks"
 NAMESPACE_DEFAULT: Final = "default"
 
+MARKER: Final = "%marker-"
+"""Begins the name of a child of a namespace that is no lock, but a proof of `write_many`. No key has such a name."""
+
 KEY_TEXT_BYTES_MAX: Final = 200
 """Maximum length of a key in a path. A longer one is cut and gets a digest, so that names stay readable in a listing, and
 paths far below 1 MiB."""

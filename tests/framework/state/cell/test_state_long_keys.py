@@ -4,7 +4,7 @@ import pytest
 
 import synod
 from synod.base import state_znode_name
-from synod.framework.state.cell import _cell_store, _key_listing
+from synod.framework.state.cell import _key_listing
 
 
 @pytest.mark.slow
@@ -22,7 +22,8 @@ async def test_a_long_prefix_is_encoded_once_and_becomes_no_pattern(synod_cell, 
     async with synod.AsyncDistributedSystem(["a"], cell=synod_cell.hosts) as system:
         for key in (f"{prefix}/1", prefix[:-1]):
             await system.write(key, 1)
-        monkeypatch.setattr(_cell_store, "state_znode_name", lambda key: encoded.append(key) or state_znode_name(key))
+        monkeypatch.setattr(_key_listing, "state_znode_name", lambda key: encoded.append(key) or state_znode_name(key))
         monkeypatch.setattr(_key_listing, "re", None)
+        monkeypatch.setattr(_key_listing, "_SMALL_BUCKET_KEYS", 0)  # only a large bucket is searched with a pattern
         assert await system.keys(prefix) == [f"{prefix}/1"]
     assert encoded == [prefix]

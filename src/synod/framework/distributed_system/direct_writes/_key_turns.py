@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import lru_cache
@@ -28,10 +28,12 @@ from itertools import islice
 from typing import Final
 
 from synod.base import OutcomeUnknown, SynodError
+from synod.framework.key_locks import LOCKS, key_name
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore
 from synod.runtime.background import log_failure
 
+from ._batch_commits import BatchCommits
 from ._direct_commits import OUTCOME_S, UNCONFIRMED, DirectCommits, Plan, Rejected, Value
 from ._lock_directories import LockDirectories
 from ._recent import Recent
@@ -99,7 +101,7 @@ class _Line:
 class KeyTurns:
     """The lines of one system's keys. Every `enter` needs a `leave`."""
 
-    def __init__(self, located: LocatedStore, directories: LockDirectories) -> None:
+    def __init__(self, located: LocatedStore, namespace: str, directories: LockDirectories) -> None:
         assert isinstance(located.store, CellStore)
         self.directories = directories
         self._cell = located.store.cell
@@ -111,6 +113,19 @@ class KeyTurns:
         self._contended: Recent[bool] = Recent(_CONTENDED_S)
         self._sender: asyncio.Task[None] | None = None
         self._is_closed = False
+        self.entered = 0
+        """The number of turns so far."""
+        self.batches = BatchCommits(located.store, self._commits, f"{LOCKS}/{key_name(namespace)}", self)
+
+    @property
+    def used_locks(self) -> Container[str]:
+        """The paths of the locks that have a turn."""
+        return self._lines
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._is_closed
 
     def enter(
         self,
@@ -121,6 +136,7 @@ class KeyTurns:
         fences: Sequence[str] = (),
     ) -> Turn:
         """Take a turn that waits for some seconds. A write has a `key`, and a `state` if it may be direct."""
+        self.entered += 1
         line = self._lines.get(lock_path)
         has_waited = line is not None
         if line is None:
@@ -206,7 +222,8 @@ class KeyTurns:
             while self._ready:
                 batch = self._next_batch()
                 try:
-                    await self._send(batch)
+                    async with self._commits.in_use:
+                        await self._send(batch)
                 except asyncio.CancelledError:  # the event loop is shutting down
                     self.close()
                     raise

@@ -10,6 +10,7 @@ from synod.base import LockNotAcquired, hook
 from synod.client import Cell
 from synod.client._internal import Contender
 
+from ._batch_commits import Batch
 from ._direct_commits import DISPOSABLE
 from ._key_turns import KeyTurns, Turn
 from ._lock_directories import SystemLock
@@ -72,3 +73,13 @@ def measure_turn(turn: Turn) -> None:
     sink.measure("lock.wait", waited, attributes)
     if turn.has_waited:
         sink.waited("wait for lock", waited, attributes)
+
+
+def measure_batch(batch: Batch, namespace: str, began: float) -> None:
+    """Do what `measure_turn` does, for each key that a batch has saved."""
+    if (sink := hook.sink) is None or batch.sent_at is None:
+        return
+    held, attributes = asyncio.get_running_loop().time() - batch.sent_at, {"namespace": namespace}
+    for _ in range(batch.saved):
+        sink.measure("lock.hold", held, attributes)
+        sink.measure("lock.wait", batch.sent_at - began, attributes)
