@@ -49,9 +49,9 @@ async def test_a_change_whose_reply_was_lost_is_never_counted_twice(local_hosts,
     before = await Counter(direct, root).value()
     read = cell.get
 
-    async def get(path):
+    async def get(path, **options):
         try:
-            return await read(path)
+            return await read(path, **options)
         finally:
             relay.hold_answers()
 

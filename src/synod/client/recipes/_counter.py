@@ -80,29 +80,34 @@ class Counter:
         """
         amount = arguments.whole_number(amount, f"Counter {self.path}: amount")
         while True:
-            async with self._turn():
-                if (changed := await self._try_to_add(amount)) is not None:
+            async with self._turn() as read_timeout_s:
+                if (changed := await self._try_to_add(amount, read_timeout_s)) is not None:
                     return changed
 
     @contextlib.asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
+    async def _turn(self) -> AsyncIterator[float]:
         """Wait for the earlier attempts of this client. Otherwise, each success would make all other attempts fail.
 
         Only the znode's version makes a change safe. So a caller may go without its turn, and does in an outage, where it
         would have to wait for the timeouts of all earlier callers.
+
+        Yields:
+            The seconds that are left for the read. The wait takes at most half of the client's timeout.
         """
         self._cell.check_owner()
         turns = _turns.setdefault((self._cell, self.path), asyncio.Lock())
+        clock = asyncio.get_running_loop().time
+        began, patience_s = clock(), self._cell.timeout / 2
         async with contextlib.AsyncExitStack() as stack:
             if self._cell.state == "connected":
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(self._cell.timeout):
+                    async with asyncio.timeout(patience_s):
                         await stack.enter_async_context(turns)
-            yield
+            yield self._cell.timeout - min(clock() - began, patience_s)
 
-    async def _try_to_add(self, amount: int) -> int | None:
+    async def _try_to_add(self, amount: int, read_timeout_s: float) -> int | None:
         """Return the new value, or None if the change was not applied and can be retried."""
-        number, stat = await self._read()
+        number, stat = await self._read(read_timeout_s)
         changed = number + amount
         data = b"%d" % changed
         try:
@@ -124,9 +129,9 @@ class Counter:
             return None
         return changed
 
-    async def _read(self) -> tuple[int, Stat | None]:
+    async def _read(self, timeout_s: float | None = None) -> tuple[int, Stat | None]:
         try:
-            data, stat = await self._cell.get(self.path)
+            data, stat = await self._cell.get(self.path, timeout=timeout_s)
         except NoNode:
             return 0, None
         try:
