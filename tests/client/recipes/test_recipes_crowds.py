@@ -6,8 +6,10 @@ import asyncio
 
 import pytest
 
+import synod
 from _waiting import PATIENCE_S, wait_until
 from client.client_systems import wait_for_children
+from client.recipes.recipes_world import in_calm_world
 from synod.client import ACL, PERM_DELETE, Unavailable
 from synod.client._session import Session
 from synod.recipes import Counter, DoubleBarrier, Semaphore
@@ -47,16 +49,25 @@ async def test_a_canceled_addition_passes_its_turn_on(local_hosts, client, root)
     assert await asyncio.wait_for(last, PATIENCE_S) == 1
 
 
-async def test_additions_fail_together_in_an_outage(relay, client, root):
-    """If each waited for its turn without a limit, the last one would fail only after the timeouts of all others."""
-    cell = await client(relay.hosts)
-    cell.timeout = 0.2
-    relay.hold_answers()
-    adding = [asyncio.create_task(Counter(cell, root).add()) for _ in range(int(2 * PATIENCE_S / cell.timeout))]
-    errors = await asyncio.wait_for(asyncio.gather(*adding, return_exceptions=True), PATIENCE_S)
-    assert all(isinstance(error, Unavailable) for error in errors)
-    relay.cut()
-    relay.mend()
+def test_each_addition_fails_within_the_timeout_in_an_outage():
+    """The calls begin before the client notices the outage, so they wait for their turns."""
+    durations = []
+
+    async def add(cell, after_s):
+        await asyncio.sleep(after_s)
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        with pytest.raises(Unavailable):
+            await Counter(cell, "/visits").add()
+        durations.append(clock() - began)
+
+    async def main(hosts, world):
+        async with synod.connect(hosts, timeout=4) as cell:
+            next(iter(world.processes.values())).cut(30)
+            await asyncio.gather(*(add(cell, number / 10) for number in range(10)))
+
+    in_calm_world(main)
+    assert durations == pytest.approx([4] * 10, abs=0.1)
 
 
 async def test_a_release_of_a_semaphore_does_not_wake_all_waiters(local_hosts, client, root, requests):
@@ -71,6 +82,21 @@ async def test_a_release_of_a_semaphore_does_not_wake_all_waiters(local_hosts, c
         assert await acquired
         await slot.release()
     assert len(requests) <= 12 * CALLERS
+
+
+async def test_a_waiter_of_a_large_semaphore_sends_few_requests(local_hosts, client, root, requests):
+    """With a request for each slot, a crowd of waiters would fill the client's queue."""
+    cell = await client(local_hosts)
+    await cell.create(root)
+    earlier = await asyncio.gather(
+        *(cell.create(f"{root}/other__lease__", ephemeral=True, sequential=True) for _ in range(2 * CALLERS))
+    )
+    requests.clear()
+    acquiring = asyncio.create_task(Semaphore(cell, root, CALLERS).acquire())
+    await wait_until(lambda: len(cell._session.watches), "the watches")
+    assert len(requests) <= 5
+    await asyncio.gather(*map(cell.delete, earlier[: CALLERS + 1]))
+    assert await asyncio.wait_for(acquiring, PATIENCE_S)
 
 
 @pytest.mark.parametrize("is_hidden", [False, True])
@@ -98,6 +124,13 @@ async def test_only_the_last_member_of_a_barrier_reads_all_members(local_hosts, 
     requests.clear()
     assert all(await asyncio.gather(*(member.enter() for member in members)))
     assert len(requests) <= 12 * CALLERS
+
+
+async def test_members_that_share_an_identifier_enter_together(local_hosts, client, root):
+    """The last member counts the earlier ones only after they have confirmed their znodes."""
+    cell = await client(local_hosts)
+    entering = [DoubleBarrier(cell, root, 4, identifier=name).enter(timeout=PATIENCE_S) for name in "abab"]
+    assert all(await asyncio.gather(*entering))
 
 
 async def test_a_member_confirms_its_znode_for_a_later_one_without_a_checksum(local_hosts, client, root):

@@ -8,7 +8,8 @@ more company than it allows. The names come with the listing, and cost no reques
     /exports/...-max3__lease__0000000008    waits, because 7 allows only one holder
 
 Any holder may leave first, so the first `limit` waiters watch the whole directory. A later waiter cannot get its turn while the
-`limit` contenders just before it exist, and watches only those. So a release wakes a bounded number of waiters.
+`limit` contenders just before it exist, and watches only those. So a release wakes a bounded number of waiters. With a large
+limit, setting that many watches would cost more than it saves, and all waiters watch the directory.
 
 Contenders of release 0.11 and earlier state no limit. A holder of kazoo's semaphore has no place in the queue, so it counts
 as an earlier contender, whose limit is the data of the directory.
@@ -32,6 +33,10 @@ if TYPE_CHECKING:
 
 _STATED_LIMIT: Final = re.compile(rf"-max([1-9]\d*){LEASE_MARK}-?\d{{10}}$", re.ASCII)
 _KAZOO_HOLDER: Final = re.compile(r"[0-9a-f]{32}")
+
+_WATCHED_MAX: Final = 32
+"""Maximum number of contenders that one waiter watches. Each takes a request, and a crowd of waiters sends them all at once,
+ahead of the holders' own requests."""
 
 
 class _SemaphoreContender(Contender):
@@ -117,7 +122,8 @@ class Semaphore(Lock):
         assert isinstance(self._contender, _SemaphoreContender)
         me = self._contender.name
         before = self._before(me, self._contender.listed)
-        if len(before) < 2 * self.limit or not await self._wait_for_one_of(before[-self.limit :]):
+        watches_directory = self.limit > _WATCHED_MAX or len(before) < 2 * self.limit
+        if watches_directory or not await self._wait_for_one_of(before[-self.limit :]):
             await self._wait_for_directory(me)
 
     async def _wait_for_one_of(self, names: list[str]) -> bool:
