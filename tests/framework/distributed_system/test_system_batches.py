@@ -16,8 +16,9 @@ from synod.base import QuotaExceeded, hook
 from synod.formats.state import Layout, StateValue
 from synod.framework.distributed_system.direct_writes import _marker
 from synod.framework.key_locks import lock_path
-from synod.framework.state.cell import Quotas
+from synod.framework.state.cell import BulkReader, Quotas
 from synod.sim import Plan, check
+from synod.wire import ACL, PERM_READ, PERM_WRITE
 
 LAYOUT, NAMESPACE = Layout("system:default"), "/locks/default"
 WITH_MARKER, WITHOUT_MARKER = 100, 20
@@ -196,6 +197,32 @@ async def test_a_batch_does_not_pass_an_earlier_write_of_its_system(hosts):
         assert await ours.read("k") == "last"
 
 
+@with_both_proofs
+@pytest.mark.parametrize("value", [None, "same"])
+def test_a_value_that_a_lock_holder_has_stored_only_briefly_does_not_replace_a_write(monkeypatch, count, value):
+    """The holder has not seen the batch's write, so that write must come after the holder's."""
+    pages = BulkReader.pages
+
+    async def run(hosts):
+        async def read_under_the_lock(reader, paths):
+            monkeypatch.undo()
+            async with other.system.lock("k"):
+                assert await other.system.read("k") == "first"
+                await other.system.write("k", value)
+                found = [page async for page in pages(reader, paths)]
+                await other.system.write("k", "holder")
+            for page in found:
+                yield page
+
+        async with client(hosts, state_ttl_s=600) as ours, client(hosts, state_ttl_s=600) as other:
+            await other.system.update("k", lambda _: "first")  # which leaves a directory
+            monkeypatch.setattr(BulkReader, "pages", read_under_the_lock)
+            await ours.system.write_many(filled(count, value))
+            assert await ours.read("k") == value
+
+    simulated(run)()
+
+
 # -- lifetimes ----------------------------------------------------------------------------------------
 
 WRITERS = [{}, {"ttl_s": 100}, {"ttl_s": 200}, {"state_ttl_s": 100}, {"state_ttl_s": 100, "ttl_s": 200}]
@@ -297,6 +324,23 @@ def test_a_direct_write_notices_the_lifetime_that_a_batch_has_given_its_key(opti
             await other.system.write("k", "still permanent")
             await asyncio.sleep(15)
             assert await other.system.items() == [("k", "still permanent")]
+
+    simulated(run)()
+
+
+@with_both_proofs
+@pytest.mark.parametrize("may_write", [True, False])
+@pytest.mark.parametrize("ttl_s", [None, 600])
+def test_a_batch_obeys_and_keeps_the_acl_of_a_key(count, may_write, ttl_s):
+    path, acl = LAYOUT.key_path("k"), [ACL(PERM_READ | (PERM_WRITE if may_write else 0), "world", "anyone")]
+
+    async def run(hosts):
+        async with client(hosts) as ours:
+            await ours.system.write_many(filled(count, 0), ttl_s=ttl_s)
+            await ours.cell.set_acl(path, acl)
+            with contextlib.nullcontext() if may_write else pytest.raises(synod.SynodError, match="ACL"):
+                await ours.system.write_many(filled(count, 1), ttl_s=ttl_s)
+            assert (await ours.read("k"), (await ours.cell.get_acl(path))[0]) == (int(may_write), acl)
 
     simulated(run)()
 

@@ -6,10 +6,12 @@ gets the proof and the checks of `_direct_commits`.
     the key                                                      its operations
     -----------------------------------------------------------  ---------------------------------------------------
     may have a contender, or holds something else than a value   none: it needs a write of its own
-    has the value already, and only a change extends its life    none
+    has the value already, and only a change extends its life    `check`, unless it is covered
+    is absent, and is deleted                                    `create` and `delete`, unless it is covered
     keeps its lifetime                                           `set`
     is new, has expired, or gets another lifetime                `delete` if it exists, and `create`
     has its own lifetime, and is not covered                     the same, because no check shows that it still has one
+    the same, and has an ACL, which a new znode would lack       none: it needs a write of its own
 
 A direct write of another client relies on the key's bucket to notice a new lifetime, so a `create` that may change one advances the bucket.
 
@@ -93,8 +95,8 @@ class BatchPlanner:
         `ttls_s` has the own lifetime of each key, unless the call has no `ttl_s`.
         """
         skips_unchanged = ttls_s is None and self._store.ttl_ms is not None
-        if skips_unchanged or any(write.state == EMPTY for write in writes.values()):
-            await self._cell.sync(timeout=REQUEST_S)  # a write without an operation takes effect when its key is read
+        if skips_unchanged:
+            await self._cell.sync(timeout=REQUEST_S)  # no proof shows that an unchanged key has not expired
         locks = self._locks_to_read(writes)
         found = await self._read_directories(locks) if locks else {}
         olds = [old async for _, page in self._reader.pages([*writes]) for old in page]
@@ -105,14 +107,20 @@ class BatchPlanner:
             has_directory = directory.err != ERR_NO_NODE
             is_covered = self._marker.is_placed and not has_directory
             bucket = None if is_covered else found[bucket_of(path)]
-            if (old and not stored) or (has_directory and not is_disposable(directory)) or (bucket and bucket.err):
+            may_have_contender = has_directory and not is_disposable(directory)
+            would_lose_acl = ttl_s is not None and not is_covered and _has_acl(old)
+            if (old and not stored) or may_have_contender or (bucket and bucket.err) or would_lose_acl:
                 plan.left_out.append(write)
                 continue
             plan.included.append(write)
             if not is_covered:
                 plan.proofs += [] if has_directory else [Create(locks[path])]
                 plan.proofs.append(Delete(locks[path], 0))
-            if not (skips_unchanged and stored and self._is_unchanged(write, old, stored)):
+            if old is None and write.state == EMPTY:
+                plan.writes += [] if is_covered else [Create(path), Delete(path)]
+            elif skips_unchanged and old and stored and self._is_unchanged(write, old, stored):
+                plan.writes += [] if is_covered else [Check(path, old[1])]
+            else:
                 # Without a directory, only direct writes can come between, and they need not conflict with each other.
                 version = old[1] if old and has_directory else VERSION_ANY
                 same_bucket = None if bucket is None else Check(bucket_of(path), bucket.value[1].version)
@@ -177,6 +185,11 @@ class BatchPlanner:
     def _mark_lifetimes(self, plan: BatchPlan) -> None:
         if self._cell.is_apache_zookeeper and not plan.marks:
             plan.marks = [lifetime_mark(self._store.layout)]
+
+
+def _has_acl(found: Found) -> bool:
+    """Return whether somebody has set the ACL of a key's znode."""
+    return found is not None and found[5] != 0
 
 
 def _value_in(path: str, found: Found) -> StateValue | None:
