@@ -282,6 +282,21 @@ async def test_some_keys_of_a_batch_get_lifetimes_of_their_own(hosts):
             assert await ours.system.read(["k", 0, 1, 2]) == expected
 
 
+@pytest.mark.parametrize("count", [WITH_MARKER, WITHOUT_MARKER, 3], ids=["marker", "each key", "single writes"])
+def test_the_lifetime_of_one_key_does_not_change_that_of_other_keys_with_equal_values(count):
+    async def run(hosts):
+        async with client(hosts) as other, client(hosts, state_ttl_s=15) as ours:
+            await other.system.write(0, 1)
+            await ours.system.write_many({"k": 1, 1: 1})
+            await asyncio.sleep(10)
+            await ours.system.write_many(filled(count, 1), ttl_s={"k": 15})
+            for expected in ([1, 1, None], [None, 1, None]):
+                await asyncio.sleep(10)
+                assert await ours.system.read(["k", 0, 1]) == expected
+
+    simulated(run)()
+
+
 @simulated
 async def test_an_expired_key_whose_znode_remains_gets_its_value_again(hosts):
     async def have_expired():

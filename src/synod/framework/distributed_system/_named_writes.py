@@ -176,7 +176,7 @@ async def _replace(
     released = [key] if releases else []
 
     def state_to_save() -> bytes | None:
-        is_change = state != key.versioned.state or write_options.lifetimes is not None or key.has_own_lifetime
+        is_change = state != key.versioned.state or write_options.ttl_s(key.name) is not None or key.has_own_lifetime
         return state if is_change else None
 
     async def save() -> None:

@@ -15,6 +15,9 @@ gets the proof and the checks of `_direct_commits`.
 
 A direct write of another client relies on the key's bucket to notice a new lifetime, so a `create` that may change one advances the bucket.
 
+No operation can check an ACL's version. So a key with its own lifetime that is not covered loses an ACL that is set between the read and
+the transaction, or that its znode was created with. Such a key also loses its ACL when it expires or gets another lifetime.
+
 Start with `BatchPlanner.plan`.
 """
 
@@ -94,7 +97,7 @@ class BatchPlanner:
 
         `ttls_s` has the own lifetime of each key, unless the call has no `ttl_s`.
         """
-        skips_unchanged = ttls_s is None and self._store.ttl_ms is not None
+        skips_unchanged = self._store.ttl_ms is not None and (ttls_s is None or None in ttls_s)
         if skips_unchanged:
             await self._cell.sync(timeout=REQUEST_S)  # no proof shows that an unchanged key has not expired
         locks = self._locks_to_read(writes)
@@ -118,7 +121,7 @@ class BatchPlanner:
                 plan.proofs.append(Delete(locks[path], 0))
             if old is None and write.state == EMPTY:
                 plan.writes += [] if is_covered else [Create(path), Delete(path)]
-            elif skips_unchanged and old and stored and self._is_unchanged(write, old, stored):
+            elif skips_unchanged and ttl_s is None and old and stored and self._is_unchanged(write, old, stored):
                 plan.writes += [] if is_covered else [Check(path, old[1])]
             else:
                 # Without a directory, only direct writes can come between, and they need not conflict with each other.

@@ -9,7 +9,8 @@ and then looks for the directories of its keys. Each transaction begins with:
     delete   the old marker                          fails if the namespace was deleted meanwhile, and counts from 0 again
 
 So a key that had no directory behind the first marker has had none since. Every write of another client creates a directory or a
-marker, so the key is also still as it was read, unless it has expired.
+marker, so the key is also still as it was read, unless it has expired. Imports, restores and `synod state --set` create neither, but they
+run only while no system has a receipt (`_direct_commits`).
 
 The proof fails while others lock or write in the namespace. Some batches then do without a marker.
 """
