@@ -8,6 +8,7 @@
 #include <errno.h>
 #include <limits.h>
 #include <netdb.h>
+#include <semaphore.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -30,6 +31,15 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     int result = syscall(SYS_clock_gettime, clock, now);
     if (clock == CLOCK_REALTIME && has("clock", &seconds)) now->tv_sec += seconds;
     return result;
+}
+
+/* Some builds of Python wait for a lock until a time of day. The kernel's clock is right, so without this they would spin. */
+int sem_timedwait(sem_t *semaphore, const struct timespec *until) {
+    __typeof__(sem_timedwait) *real = dlsym(RTLD_NEXT, "sem_timedwait");
+    struct timespec real_until = *until;
+    long seconds;
+    if (has("clock", &seconds)) real_until.tv_sec -= seconds;
+    return real(semaphore, &real_until);
 }
 
 int fsync(int descriptor) {
