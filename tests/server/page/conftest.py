@@ -11,9 +11,19 @@ import pytest
 @pytest.fixture
 def browser(tmp_path):
     """Debian's Chromium. An error in its console, or a request to another place, fails the test."""
+    yield from _browser(tmp_path)
+
+
+@pytest.fixture(scope="module")
+def module_browser(tmp_path_factory):
+    """One `browser` for a whole module. The module must have no async test, because Playwright keeps its loop running."""
+    yield from _browser(tmp_path_factory.mktemp("browser"))
+
+
+def _browser(home):
     from playwright.sync_api import sync_playwright
 
-    environment = {**os.environ, "XDG_CONFIG_HOME": str(tmp_path), "HOME": str(tmp_path)}
+    environment = {**os.environ, "XDG_CONFIG_HOME": str(home), "HOME": str(home)}
     said = []
     with (
         sync_playwright() as playwright,
