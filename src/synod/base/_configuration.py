@@ -152,7 +152,7 @@ class Configuration:
     def votes(self, id_: ReplicaId, incarnation: int, disk: int, *, is_veteran: bool = True) -> bool:
         """Whether this incarnation of a replica, with this disk, counts in quorums.
 
-        A voter whose disk is not named votes only with a *veteran*: a disk that has voted under version 0.1.0 or 0.2.0.
+        A voter whose disk is not named votes only with a *veteran*: a data directory of format 1 that holds a promise.
         """
         member = self.member(id_)
         return (

@@ -253,9 +253,7 @@ class _Attempt:
                 check_owner(record, self._path, self._tick.environment)
                 new = self._next(record)
                 if new is None:
-                    if (
-                        record.environment is None
-                    ):  # written by an earlier release: the next environment must be refused
+                    if record.environment is None:  # it has no owner yet, and the next environment must be refused
                         await own_record(self._cell, self._path, self._tick.environment)
                     return None
                 if self._cell.state != "connected":  # as in `Contender.join`

@@ -108,10 +108,10 @@ class Ledger:
         line: the highest place that was ever given in the line.
         pause: the last pause.
         copies: by the name of the copy.
-        terms: by the name of the copy. A ledger that 0.2.0 has stored lacks them, and the following attributes as well.
+        terms: by the name of the copy. A stored ledger may lack them, and the following attributes as well.
         ttl: seconds for which the znode is known to outlive a write.
         is_swept: whether clients may delete the znode, because it was created without the time to live that it should have.
-        lending: None right after the ledger was created, and in one that 0.10.0 or older has stored.
+        lending: None right after the ledger was created, and if the stored ledger lacks it.
     """
 
     rate: float

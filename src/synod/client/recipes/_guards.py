@@ -242,7 +242,7 @@ class SqliteGuard:
 
         take = (
             f"INSERT INTO {TABLE} (resource, token) VALUES (?, ?) "  # noqa: S608 -- a constant
-            # Version 0.1.0 could store a text or blob, which sorts after all integers: replace it.
+            # A stored token can be a text or blob, which sorts after all integers: replace it.
             f"ON CONFLICT (resource) DO UPDATE SET token = excluded.token "
             f"WHERE excluded.token >= token OR typeof(token) IN ('text', 'blob')"
         )

@@ -6,7 +6,7 @@ cell. Every ZooKeeper client sends the password when it reconnects, so the proto
 
     the mark of a connecting client has        this replica
     -----------------------------------------  -----------------------------------------------------------------------
-    no or another cell id                      serves: an older version, ZooKeeper or an unrelated cell made the password
+    no or another cell id                      serves: the password has no mark, as from ZooKeeper, or an unrelated cell made it
     this cell's origin                         serves
     anything, and this cell is from a backup   serves: an operator has replaced the client's cell
     at most as many seats as this cell         serves: the same machines began again, or the client's cell is the smaller

@@ -29,7 +29,7 @@ _OTHER: Final = 0
 _DISK: Final = 0
 """The number of the peer's disk."""
 _REFUSED: Final = 1
-"""Version 0.2.0 found that this empty disk stands in the place of another one. So the cell exists, and is one of veterans."""
+"""This empty disk stands in the place of another one. So the cell exists, and is one of veterans. This kind is only read."""
 _CURRENT: Final = 2
 """The state at the slot holds all writes before a moment of the wall clock, in milliseconds."""
 _ORIGIN: Final = 3
@@ -139,7 +139,7 @@ class PeerHistory:
     def raised(self, ballot: Ballot) -> None:
         """A ballot is in this replica's log, so the peer that raised it had promised it durably.
 
-        The log of the first release says nothing else of leaders. It does not say which incarnation raised the ballot,
+        A log without data about peers says nothing else of leaders. It does not say which incarnation raised the ballot,
         and a later one has another disk.
         """
         shown = self._seen.setdefault(ballot.replica, HighWaterMark(1))
@@ -170,7 +170,7 @@ class PeerHistory:
         if not main:
             return None
         is_other = shown is not None and shown.disk not in (0, hello.disk)
-        # Version 0.2.0 also remembered disks that had never voted, so it may have remembered a wiped one.
+        # A stored history can name a disk that has never voted, which may be a wiped one.
         is_true = is_named or (shown is not None and shown.ballot == BALLOT_ZERO < hello.promised)
         if shown is None or hello.incarnation > shown.incarnation or (is_other and is_true):
             shown = self._seen[hello.id] = HighWaterMark(hello.incarnation)

@@ -17,7 +17,7 @@ from ._files import FileSystem, join, read_all, write_atomically
 
 FORMAT_VERSION: Final = 2
 VETERAN_FORMAT: Final = 1
-"""The format of versions 0.1.0 and 0.2.0. They refuse a later one, so a new disk never votes under their rules."""
+"""Has the same keys, but its disk may vote before the log names it: see `core/replica/_origin.py`. No new directory gets it."""
 IDENTITY: Final = "identity.json"
 LOCK: Final = "lock"
 ROLLED_BACK: Final = "forgetful.json"
@@ -38,9 +38,9 @@ class Identity:
     Args:
         configuration: the cell's configuration when the directory was formatted. Later changes are in the log.
         disk: a positive random number below 2**63 that distinguishes this directory from every other one.
-        has_log: whether the directory has ever held a log. If so, a missing log means that votes were lost. The first
-            release does not write this field.
-        is_veteran: whether version 0.1.0 or 0.2.0 formatted the directory, and can still open it.
+        has_log: whether the directory has ever held a log. If so, a missing log means that votes were lost. A stored
+            identity may lack this field.
+        is_veteran: whether the directory has `VETERAN_FORMAT`.
     """
 
     replica_id: ReplicaId

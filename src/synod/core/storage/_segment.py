@@ -109,7 +109,7 @@ class SegmentHeader:
         """First bytes of the first sector of each group in this segment; never all zero."""
         inner = bytes(byte ^ 0xFF for byte in self.tag)
         self.inner_tag = inner if any(inner) else b"\x0f" * TAG
-        """First bytes of the other sectors; never all zero. Segments of 0.1.0 have `tag` there instead."""
+        """First bytes of the other sectors; never all zero. A reader also accepts `tag` there."""
 
     def with_size(self, size: int) -> SegmentHeader:
         """Return the header for a copy of another size. The groups stay valid: their checksums do not cover the size."""

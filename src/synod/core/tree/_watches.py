@@ -9,7 +9,7 @@ response that is sent before a missed event has a zxid that covers that event. T
 arrive between two requests that re-register watches.
 
 In two cases, a re-registered watch may fire only on the next change: the client gained the permission to read while it was
-disconnected, or it is a read-only client of a cell that was restored from a backup of version 0.1.0. Restart such read-only
+disconnected, or it is a read-only client of a cell that was restored from a backup of feature level 1. Restart such read-only
 clients.
 
 Read `Watches.changed`, `created` and `deleted`, which define the watches that each change triggers.

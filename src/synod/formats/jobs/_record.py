@@ -81,7 +81,7 @@ class JobRecord:
         since: when this schedule replaced another one: earlier ticks of it are not owed.
         revision: of the last claim, for work that is done once for each revision.
         revisions: the last revisions that were done.
-        last: the last outcomes, the newest last. A record of 0.2.0 has only these, and no `history`.
+        last: the last outcomes, the newest last. A stored record may have only these, and no `history`.
         claim: identifies the claim, to find it after a lost reply.
         environment: the `SYNOD_ENV` that owns the job; None if no owner is recorded yet.
         forget_after: seconds without a change after which the record may be deleted; 0 keeps it forever.

@@ -69,8 +69,8 @@ class StoredFields(NamedTuple):
     """A settings class, for the times when no instance runs. Without a shape, the znode belongs to the user.
 
     Attributes:
-        plain: the fields that any class has ever read from the cell, or None if they are unknown. A release before
-            0.12.0 stores only its own class, and so drops this list.
+        plain: the fields that any class has ever read from the cell, or None if they are unknown. An instance of
+            0.11.0 stores only its own class, and so drops this list.
     """
 
     shape: object = None

@@ -11,7 +11,7 @@ from synod.formats import number_of, objects_of, read_object, text_of
 FUNCTIONS: Final = "functions"
 
 ANY_FUNCTION: Final = "*"
-"""A suspect that stands for calls of unknown origin: those of 0.4.0, of an import, or of a restore."""
+"""A suspect that stands for calls of unknown origin: those stored before the first record, imported, or restored."""
 
 
 class Signature(NamedTuple):

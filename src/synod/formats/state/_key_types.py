@@ -53,7 +53,7 @@ class KeyTypes(NamedTuple):
     parsers: dict[str, str]  # a digest for each shape that has parsers
     path_functions: list[str]  # the shapes of the functions with a path parameter
     location_zxid: int  # every import and restore writes the location
-    releases: tuple[str, ...] | None = None  # the `digest` of this start and of earlier ones; None up to 0.6.0
+    releases: tuple[str, ...] | None = None  # the `digest` of this start and of earlier ones; None if not stored
 
     @property
     def digest(self) -> str:

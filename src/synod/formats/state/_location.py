@@ -14,7 +14,7 @@ RESTORE: Final = "restore"
 """Begins the mark of an unfinished `synod restore`."""
 
 _HAS_TABLES: Final = "(it has tables: upgrade this program to synod 0.6.0 or later)"
-"""Is stored as an unfinished command, so that versions before 0.6.0 refuse the state. Stored locations have this exact text."""
+"""Marks a state with tables, in the place of an unfinished command. Stored locations have this exact text."""
 
 
 class Location(NamedTuple):

@@ -66,7 +66,7 @@ class ModelSchema(NamedTuple):
 
     @property
     def is_reliable(self) -> bool:
-        """Whether the schema accepts every record that its model can save. One from 0.6.0 may not."""
+        """Whether the schema accepts every record that its model can save. One without `x-version` may not."""
         return "x-version" in self.schema
 
     def matches(self, key: str) -> bool:
@@ -108,7 +108,7 @@ class Schemas(NamedTuple):
         refused_ms: the wall time of that start.
         defaults: for each field of a recent release, the JSON texts of the defaults that its starts have had.
         releases: the sorted digests of each recent release that has not been rolled back, the newest first.
-        withdrawn: the accepted digests that only a release had which was rolled back. 0.6.0 has stored neither this nor `releases`.
+        withdrawn: the accepted digests that only a release had which was rolled back. A record may lack this and `releases`.
     """
 
     models: tuple[ModelSchema, ...] = ()

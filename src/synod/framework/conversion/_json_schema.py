@@ -15,7 +15,7 @@
     a value that has its own serializer and parser       any value
     an `enum.Flag`                                       any integer, because flags can be combined
     `WithJsonSchema`, `json_schema_extra` and the like   ignored: they describe an API, and need not be true
-    the whole schema                                     `x-version`, which 0.6.0 did not write
+    the whole schema                                     `x-version`, which a stored schema may lack
 
 `_schema_validator` reads the result.
 """

@@ -74,7 +74,7 @@ def schema_validator(schema: dict[str, Any], *, trusts_code: bool) -> Callable[[
 
 
 def _with_combined_flags(part: dict[str, Any]) -> dict[str, Any]:
-    """0.6.0 has published a `Flag` like any other enum class, which has a title."""
+    """A schema without `x-version` describes a `Flag` like any other enum class, which has a title."""
     values = part.get("enum")
     if not values or "title" not in part or not all(type(value) is int and value >= 0 for value in values):
         return part

@@ -58,7 +58,7 @@ COUNT_STEPS: Final = """
 """Return how many numbered steps of a request were passed with one token."""
 
 PROTECT: Final = protect(FENCED_TABLES)
-"""Make PostgreSQL refuse to drop the tables, also if an older version or an administrator has created them."""
+"""Make PostgreSQL refuse to drop the tables, also if they exist already."""
 
 FORGET_KEY: Final = "DELETE FROM synod_fences WHERE resource = :resource"
 """Delete the row of a key that no other request will use. Its lock lasts until the end of the transaction."""
@@ -111,7 +111,7 @@ SQLITE: Final = Sql(
         """,
     ),
     probe=None,
-    # SqliteGuard 0.1.0 could store a text or blob, which sorts after all integers: it is replaced.
+    # A stored token can be a text or blob, which sorts after all integers: it is replaced.
     take=(
         """
         INSERT INTO synod_fences (resource, token) VALUES (:resource, :token)

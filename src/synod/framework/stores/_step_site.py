@@ -46,7 +46,7 @@ def check_site(block: Block, record: str) -> None:
 
 def difference_from(block: Block, record: str) -> str:
     """Return why the recorded step may have worked on another item than this block does, or "" if it is the same."""
-    if not (recorded := json.loads(record)[4:]):  # versions before 0.12.0 record no inputs
+    if not (recorded := json.loads(record)[4:]):  # a stored row may lack the inputs
         return ""
     earlier = recorded[0]
     if earlier is None or block.inputs is None:

@@ -96,7 +96,7 @@ def discard_unfinished(data_dir: Path, *, is_restore: bool) -> None:
     """Clean up after an interrupted creation, if there was one: delete the replicas' directories and the marker.
 
     If a replica has ever run, it may hold data, so only the marker is deleted. A replica can have run despite the
-    marker, because `synod serve` ignores the marker, and so did older releases.
+    marker, because `synod serve` ignores the marker.
 
     Args:
         data_dir: the data directory of the cell.

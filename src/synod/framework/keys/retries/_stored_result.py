@@ -47,7 +47,7 @@ async def earlier_result(
         Problem: the call can neither run nor get a result.
         SynodError: the store did not respond.
     """
-    if own is not None and own.request is None:  # stored by 0.3.0, for a caller that ran 0.4.0
+    if own is not None and own.request is None:  # a stored record may lack the hashes of its call
         own.check(fingerprint)
         return own
     if own is not None and _hashes(own)[0] == call.arguments:

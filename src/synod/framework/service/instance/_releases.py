@@ -3,7 +3,7 @@
 The recent releases form a stack. A new release is put on top. The start of a lower one is a rollback, and *withdraws* those above it.
 The restart of an old instance during a deploy looks the same, so a withdrawn release still counts as running while an instance has it.
 
-0.6.0 has stored no stack, but only a list of accepted models in no useful order. Nothing is withdrawn on the strength of that list.
+A stored record may have no stack, but only a list of accepted models in no useful order. Nothing is withdrawn on the strength of that list.
 """
 
 from __future__ import annotations

@@ -13,8 +13,8 @@ shape causes no listing. A key that the previous release could not reach either 
 So does every key in a rollback, or while an instance with the same keys runs. `_releases` explains the stack of releases.
 
 The check misses keys that old instances create during the deploy, so those must stop first if clients send unusual
-spellings. It can also miss an edited or removed validator or converter of the application. 0.3.0 recorded no types, so
-an upgrade from it and a change of types need separate releases.
+spellings. It can also miss an edited or removed validator or converter of the application. Data without a record of
+its types gets one at the next start, so a change of types must wait for the release after that.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def _spellings(record: KeyTypes) -> list[Spelling]:
 
 
 async def _read(cell: Cell, name: str, shapes: set[str]) -> KeyTypes:
-    """Return the record; an empty one if there is none, or if 0.3.0 has recorded other shapes since."""
+    """Return the record; an empty one if there is none, or if it is about other shapes than the recorded ones."""
     try:
         record = KeyTypes.decode((await cell.get(Layout(name).types))[0])
         if set(record.types) == shapes:

@@ -8,7 +8,7 @@ finds it without help. The sender forwards a task only to save it the wait for a
     at the other instances             they leave its tasks alone. Postponing one would make a running attempt fail
     at that owner                      it scans more often. It learns of the problem from the probes of other instances
 
-0.6.0 and 0.7.0 stored a task in a random bucket. Such a task cannot be moved, because the bucket is part of its idempotency
+A stored task may also be in a random bucket. Such a task cannot be moved, because the bucket is part of its idempotency
 key. The owner of that bucket forwards it, so it waits while the ports are closed.
 """
 

@@ -1,4 +1,4 @@
-"""The stored calls of a service in PostgreSQL: the table `synod_state_calls`, which a database from 0.3.0 lacks."""
+"""The stored calls of a service in PostgreSQL: the table `synod_state_calls`, which an existing database may lack."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes PostgreSQL refuse to drop the tables of state, also in a database that an older release has created."""
+"""Makes PostgreSQL refuse to drop the tables of state, also tables that exist already."""
 
 from __future__ import annotations
 
