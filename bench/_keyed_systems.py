@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import synod
-from synod.framework.shards import Directory, Instance
+from synod.formats.services import Instance
+from synod.framework.directory import Directory
 from synod.tools.runner._instance import YOUNG_OBJECTS_MAX
 
 from ._keyed_app import TLS, YOUNG_OBJECTS

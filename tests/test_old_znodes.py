@@ -13,7 +13,9 @@ from _old_znodes import HIGHEST, LAST, on_one_replica, set_version
 from framework.distributed_system.system_clients import client
 from synod.core.tree import _writes
 from synod.core.tree._znode import int32
-from synod.framework.shards import Instance, KeyRules, Ownership, ProbeResult
+from synod.formats.services import Instance
+from synod.framework.directory import KeyRules
+from synod.framework.shards import Ownership, ProbeResult
 from synod.recipes import DoubleBarrier
 from synod.settings import Editor
 

@@ -37,7 +37,7 @@ from synod.base import (
     error_for_code,
     invariant,
 )
-from synod.framework import shards
+from synod.formats.services import Instance
 
 CELL = "0123456789abcdef" * 2
 
@@ -186,7 +186,7 @@ def an_error(kind: type[BaseException]) -> BaseException:
         "status": 404,
         "value": {"why": b"value"},
         "outcome": balance.Outcome.TIMEOUT,
-        "instance": shards.Instance("a"),
+        "instance": Instance("a"),
         "holder": None,
         "reason": "it took too long",
         "text": "no such item",

@@ -20,23 +20,20 @@ from dataclasses import dataclass, field
 from functools import partial
 
 import synod
+from synod.formats.services import Instance, Table, shard_of
+from synod.framework.directory import KeyRules, Settings
+from synod.framework.runs import Run
 from synod.framework.shards import (
     RUN_S,
     WAIT_S,
     Elsewhere,
-    Instance,
     KeyBusy,
-    KeyRules,
     KeyTurn,
     Ownership,
     ProbeResult,
-    Run,
     RunCancelled,
-    Settings,
-    Table,
     _ownership,
     _table_writer,
-    shard_of,
 )
 from synod.framework.shards._prober import Prober
 from synod.recipes import Cache
@@ -166,7 +163,7 @@ class Instances:
             except RunCancelled:
                 self.store.seen["cancelled"] += 1
 
-    async def add(self, key: str, run: synod.framework.shards.Run, rng: random.Random) -> bool:
+    async def add(self, key: str, run: synod.Run, rng: random.Random) -> bool:
         """Read, work, and write the value plus one."""
         if run.lost and not self.store.fenced:
             self.world.violated(f"a run of {key} has begun without a lease")

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 
 import synod
-from synod.framework.shards import DRAINS, Instance, KeyRules, Ownership
+from synod.formats.services import Instance
+from synod.framework.directory import KeyRules
+from synod.framework.shards import DRAINS, Ownership
 
 RULES = KeyRules(("/items/{id}",))
 

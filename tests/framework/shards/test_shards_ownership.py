@@ -12,7 +12,9 @@ from _background_faults import fail_once
 from client.recipes.recipes_world import in_calm_world
 from synod.client import Cell
 from synod.client._clock import clock_here
-from synod.framework.shards import Elsewhere, Instance, KeyBusy, KeyRules, Ownership, RunCancelled
+from synod.formats.services import Instance
+from synod.framework.directory import KeyRules
+from synod.framework.shards import Elsewhere, KeyBusy, Ownership, RunCancelled
 from synod.framework.shards._shard import Shard
 
 

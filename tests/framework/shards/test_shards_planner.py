@@ -12,7 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from synod.base import BadArguments
-from synod.framework.shards import Planner, Table, plan
+from synod.formats.services import Table
+from synod.framework.shards import Planner, plan
 
 NAMES = ("", *"abcde")
 weights = st.dictionaries(

@@ -7,7 +7,9 @@ import asyncio
 import pytest
 
 import synod
-from synod.framework.shards import Instance, KeyRules, Ownership, ProbeResult
+from synod.formats.services import Instance
+from synod.framework.directory import KeyRules
+from synod.framework.shards import Ownership, ProbeResult
 from synod.sim import Plan, Simulation, run
 
 SHARDS = 4

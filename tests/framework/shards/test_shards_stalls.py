@@ -17,7 +17,9 @@ from ownership_world import held
 import synod
 from client.recipes.recipes_world import in_calm_world
 from synod.client import Cell
-from synod.framework.shards import Instance, KeyRules, Ownership, RunCancelled, Stalls, _stalls
+from synod.formats.services import Instance
+from synod.framework.directory import KeyRules
+from synod.framework.shards import Ownership, RunCancelled, Stalls, _stalls
 
 
 @contextlib.asynccontextmanager

@@ -7,7 +7,8 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from synod.framework.shards import Instance, ProbeResult
+from synod.formats.services import Instance
+from synod.framework.shards import ProbeResult
 from synod.framework.shards._failure_detector import (
     SETTLE_S,
     TICK_S,

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from _cases import in_one_test
 from synod.base import BadArguments
-from synod.framework.shards import Table, UnreadableTable, shard_of
+from synod.formats.services import Table, UnreadableTable, shard_of
 
 owners = st.lists(st.sampled_from([None, "a", "b", "ü", "\ud800", "a,b", '"']), min_size=1, max_size=50)
 values = st.recursive(

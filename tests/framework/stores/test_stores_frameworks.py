@@ -20,7 +20,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 
 import synod
 from synod.base import LocalProtocolError
-from synod.framework.shards import Run
+from synod.framework.runs import Run
 
 
 class Base(DeclarativeBase):

@@ -19,7 +19,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 import synod
 from framework.stores.kinds import Kind, Store, each
-from synod.framework.shards import Run
+from synod.framework.runs import Run
 from synod.framework.stores import _log, include_name
 
 

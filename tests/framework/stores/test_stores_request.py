@@ -18,7 +18,7 @@ import pytest
 import synod
 from framework.stores.kinds import Kind, Store, each
 from synod.base import BadArguments, LocalProtocolError
-from synod.framework.shards import Run
+from synod.framework.runs import Run
 from synod.framework.stores import _fenced, _log, _sql, _transaction
 
 ONE_OF_EACH = (Kind("sqlite3"), Kind("psycopg"))

@@ -14,7 +14,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 import synod
 from framework.stores.kinds import POSTGRES, SQLITE, each
 from synod.base import LocalProtocolError
-from synod.framework.shards import Run
+from synod.framework.runs import Run
 
 
 def attempt(*, is_call=False):

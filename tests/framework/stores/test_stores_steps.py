@@ -15,7 +15,7 @@ import pytest
 import synod
 from framework.stores.kinds import POSTGRES, SQLITE, Kind, Store, each
 from synod.base import LocalProtocolError
-from synod.framework.shards import Run
+from synod.framework.runs import Run
 
 ONE_OF_EACH = (Kind("sqlite3"), Kind("psycopg"))
 

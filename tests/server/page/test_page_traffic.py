@@ -29,9 +29,9 @@ from framework.django_urls import urlconf
 from synod.admin.findings import english
 from synod.admin.findings._services import service_findings
 from synod.formats.services import COUNTS
+from synod.framework import _contended_keys
 from synod.framework.http.registry import _rates, _reports
 from synod.framework.service.instance import _traffic
-from synod.framework.shards import _contended_keys
 from synod.framework.tables.contention import _contention
 from synod.server.http import _callers
 from synod.server.page import _callers as page_callers

@@ -5,7 +5,7 @@ from __future__ import annotations
 from page_world import replica
 
 import synod
-from synod.framework.shards import Instance
+from synod.formats.services import Instance
 from synod.tools.cli._services import services_text
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from synod.base import UserError
 from synod.framework.http.asgi import layers
-from synod.framework.shards import Run, creation_key, run_if_any
+from synod.framework.runs import Run, creation_key, run_if_any
 
 from ._service import Service
 from .routes import Creates, options_of

@@ -42,7 +42,8 @@ from synod.framework.http.asgi import (
 from synod.framework.http.peers import chain_of
 from synod.framework.http.registry import app_version, service_path
 from synod.framework.http.serving import internal_ports_of, session_timeout_of
-from synod.framework.shards import RUN_S, WAIT_S, Busy, run_if_any
+from synod.framework.runs import run_if_any
+from synod.framework.shards import RUN_S, WAIT_S, Busy
 from synod.framework.state.queries import ViewSpec
 from synod.framework.state.saves import without_saves
 from synod.framework.tables import Fields, Schema, Table

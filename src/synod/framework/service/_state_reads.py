@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 from synod.base import UserError
-from synod.framework.shards import current_gate, run_if_any
+from synod.framework.runs import current_gate, run_if_any
 from synod.framework.state.changes import Feed, FeedSubscription, Subscription
 from synod.framework.state.commit import Store
 from synod.framework.state.location import StateOptions, StateReader

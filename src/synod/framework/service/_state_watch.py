@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, Generic, Self, TypeVar, cast
 
 from synod.base import SynodError
-from synod.framework.shards import Run, run_if_any
+from synod.framework.runs import Run, run_if_any
 from synod.framework.state.changes import Subscription
 from synod.framework.state.models import as_model
 

@@ -21,8 +21,8 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final
 
-from ._run import Run
-from ._shown_names import shown_run
+from synod.framework.runs import Run, shown_run
+
 from ._threads import call_after, discard_results, shielded_tasks
 
 LOOK_S: Final = 0.05

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 from synod.base import NoNode, SynodError
 from synod.client import Lease
 from synod.client._internal import Contender, start_own_loop, waiting
+from synod.framework.runs import published
 
-from ._generated_keys import published
 from ._queue import REPLACED, Holder, QueueEntry
 from ._stalls import why_lease_ended
 

@@ -21,11 +21,10 @@ from synod.base import SynodError
 from synod.client._internal import start_loop, start_task, waiting
 from synod.client.recipes import Cache
 from synod.formats.services import Instance, decode_suspects, encode_suspects
+from synod.framework.directory import Directory, InstanceEntry
 from synod.runtime.background import reported
 
-from ._directory import Directory
 from ._failure_detector import TICK_S, FailureVerdict, ProbeHistory, ProbeResult, ring_of, watched_by
-from ._instances import InstanceEntry
 
 if TYPE_CHECKING:
     from synod.client import Cell

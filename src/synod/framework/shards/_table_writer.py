@@ -16,8 +16,8 @@ from synod.base import BadVersion, LockLost, NodeExists, NoNode, SynodError
 from synod.client._internal import start_task, waiting
 from synod.client.recipes import Cache, Election
 from synod.formats.services import Instance, Table
+from synod.framework.directory import Settings
 
-from ._directory import Settings
 from ._planner import Planner
 from ._prober import Prober
 

@@ -29,10 +29,8 @@ from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from typing import Any, Final
 
 from synod.base import LockLost
+from synod.framework.runs import Run, run_if_any, shown_key
 from synod.runtime.libraries import unsupported
-
-from ._run import Run, run_if_any
-from ._shown_names import shown_key
 
 _ANYIO: Final = "anyio._backends._asyncio"
 

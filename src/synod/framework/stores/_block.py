@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from types import CodeType
 from typing import Final
 
-from synod.framework.shards import AUTOMATIC_KEY_PREFIX, Run, is_creation_key
+from synod.framework.runs import AUTOMATIC_KEY_PREFIX, Run, is_creation_key
 
 from ._step_code import BlockCode, Place
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic
 
-from synod.framework.shards import BlockStatus
+from synod.framework.runs import BlockStatus
 
 from ._block import Block
 

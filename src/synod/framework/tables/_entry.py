@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from synod.formats.state import RequestId, StoredCall
-from synod.framework.shards import Run, is_creation_key
+from synod.framework.runs import Run, is_creation_key
 from synod.framework.state.commit import Borrowed, Collision, Commit, Delivery, Loan, StoredEntry
 from synod.framework.state.models import WorkingCopy
 

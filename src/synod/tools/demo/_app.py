@@ -20,8 +20,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
+from synod.framework.runs import Run, current_run
 from synod.framework.service import Service
-from synod.framework.shards import Run, current_run
 from synod.framework.state.saves import state
 
 from ._ledger import NEW_ITEM, applied, next_row

@@ -18,8 +18,9 @@ from typing import Any, Final
 from synod.base import NodeExists, NoNode
 from synod.client import BlockingCell, Cell, connect
 from synod.formats.state import Layout
+from synod.framework.directory import ROOT
+from synod.framework.runs import Run
 from synod.framework.service import Service
-from synod.framework.shards import ROOT, Run
 from synod.framework.state.saves import state
 from synod.wire import Check, Multi, SetData
 

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from framework.http.peers.peer_world import SECRET
+from synod.formats.services import Instance
 from synod.framework.http.asgi import Problem, Upload
 from synod.framework.http.peers import LINK_VERSION, Broken, Links, LinkServer, PeerClient, PortSecret, _link_sender
 from synod.framework.http.peers._link import FRAME
@@ -20,7 +21,7 @@ from synod.framework.service.kinds import Write
 from synod.framework.service.routes import Keyed
 from synod.framework.service.steps._forwarder import Forwarder
 from synod.framework.service.steps._wait import KeyWait
-from synod.framework.shards import NO_IDS, Instance
+from synod.framework.shards import NO_IDS
 
 OWNER = Instance("owner", "127.0.0.1:1", secret=SECRET, link=LINK_VERSION)
 BUFFER_BYTES = 64 << 10

@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from synod.formats.services import Instance
 from synod.framework.http.serving import AddressWatch, _address_watch, supervisor
 from synod.framework.http.serving._address_watch import GONE_CHECKS
-from synod.framework.shards import Instance
 
 OLD, NEW, LOOPBACK = "192.0.2.1", "192.0.2.2", "127.0.0.1"
 

@@ -10,9 +10,9 @@ import pytest
 import synod
 from _waiting import wait_until
 from framework.http.peers.peer_world import echo, exchange, port_of, respond
+from synod.formats.services import Instance
 from synod.framework.http.peers import Links, NotSent, Peer, encode_request
 from synod.framework.http.serving import SecretRenewal, _secret_renewal
-from synod.framework.shards import Instance
 
 HEAD = encode_request({"method": "POST", "path": "/", "headers": []}, b"", [])
 

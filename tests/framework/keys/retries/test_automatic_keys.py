@@ -10,8 +10,8 @@ import pytest
 import synod
 from framework.keys.transactions.transactions_world import bump, running
 from synod.framework.keys.retries import AutomaticKeys, _automatic_keys
+from synod.framework.runs import GENERATED_KEY_PREFIX
 from synod.framework.service.kinds import Write
-from synod.framework.shards import GENERATED_KEY_PREFIX
 
 BYTES_MAX = 1 << 20
 

@@ -48,6 +48,7 @@ from framework.state.simulated_service import (
     repeatable_writes,
 )
 from synod.base import SECOND
+from synod.formats.services import Instance
 from synod.formats.state import Layout, _layout
 from synod.framework.http.asgi import UNAPPLIED
 from synod.framework.http.peers import Broken, NotSent, PeerClient
@@ -55,7 +56,7 @@ from synod.framework.http.peers._client import Peer
 from synod.framework.http.serving._internal_port import InternalPort
 from synod.framework.service.hosting._probe import probe
 from synod.framework.service.instance import _instance
-from synod.framework.shards import Instance, ProbeResult
+from synod.framework.shards import ProbeResult
 from synod.framework.state.cell import _cell_store
 from synod.sim import Outcome, Plan, Simulation, run
 

@@ -14,9 +14,10 @@ from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options, zookeeper
 from framework.state.state_world import serving, shop, shop_api
 from synod.base import QuotaExceeded
+from synod.formats.services import shard_of
 from synod.framework.keys.saving import _pipelining_hint
 from synod.framework.keys.state import _pipeline
-from synod.framework.shards import Run, shard_of
+from synod.framework.runs import Run
 from synod.framework.state import RequestId
 from synod.framework.state.commit import Committer
 

@@ -35,11 +35,13 @@ from starlette.routing import Mount, Route
 import synod
 from _cells import wait_for
 from client.client_systems import wait_until
+from synod.formats.services import shard_of
 from synod.framework.http.serving import with_true_end
+from synod.framework.runs import run_if_any
 from synod.framework.service.adapters import adapt
 from synod.framework.service.admission._step_times import STEP_TIMER_IN_SCOPE, StepTimer
 from synod.framework.service.instance import _instance
-from synod.framework.shards import RunCancelled, _cancellation, run_if_any, shard_of
+from synod.framework.shards import RunCancelled, _cancellation
 
 Run = Annotated[synod.Run, Depends(synod.current_run)]
 

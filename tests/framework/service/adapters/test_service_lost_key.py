@@ -18,7 +18,9 @@ from starlette.middleware.base import BaseHTTPMiddleware
 
 import synod
 from client.client_systems import wait_until
-from synod.framework.shards import Run, shard_of
+from synod.formats.services import shard_of
+from synod.framework.directory import Settings
+from synod.framework.runs import Run
 
 
 class Shop:
@@ -147,7 +149,7 @@ def shop() -> Iterator[Shop]:
 @contextlib.asynccontextmanager
 async def served(service: synod.Service, cell: synod.Cell) -> AsyncIterator[httpx2.AsyncClient]:
     """Start a service with a single shard, which takes less time than with 256."""
-    settings = synod.framework.shards.Settings(1, (), False)
+    settings = Settings(1, (), False)
     await cell.create(f"/shards/{service.name}/settings", settings.encode(), makepath=True)
     transport = httpx2.ASGITransport(service, raise_app_exceptions=False)
     async with service, httpx2.AsyncClient(transport=transport, base_url="http://outside", timeout=60.0) as http:

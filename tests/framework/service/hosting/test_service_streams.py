@@ -17,7 +17,8 @@ from litestar.response import Stream
 import synod
 from framework.service_kinds import WithTables, both_kinds
 from synod.framework.http.asgi._upload import ENDING_LOOKS
-from synod.framework.shards import _cancellation, run_if_any
+from synod.framework.runs import run_if_any
+from synod.framework.shards import _cancellation
 
 
 def streaming(kind: str, events: list[tuple[str, object]]) -> Any:

@@ -15,8 +15,9 @@ from _cgroups import Cgroups
 from client.client_systems import wait_until
 from framework.state.state_databases import server, sql, url
 from synod.formats.services import Instance
+from synod.framework._contended_keys import ContendedKeys
 from synod.framework.service.instance import Traffic, _health
-from synod.framework.shards import ContendedKeys, Stalls
+from synod.framework.shards import Stalls
 from synod.runtime import memory
 
 

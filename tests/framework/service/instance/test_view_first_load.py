@@ -10,12 +10,12 @@ import synod
 from client.client_systems import PATIENCE_S, wait_until
 from framework.state.state_world import serving
 from synod.formats.services import CopyState, Instance
+from synod.framework.directory import read_instances
 from synod.framework.http.serving import _supervisor
 from synod.framework.service._internal import READY_PATH
 from synod.framework.service.hosting import _lifespan
 from synod.framework.service.instance import _first_load
 from synod.framework.service.instance._instance_views import InstanceViews
-from synod.framework.shards import read_instances
 from synod.framework.state.changes._feed_marks import Marks
 from synod.framework.state.queries import LoadProgress, SqliteViews
 

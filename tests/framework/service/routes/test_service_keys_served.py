@@ -16,9 +16,9 @@ from starlette.middleware.gzip import GZipMiddleware
 
 import synod
 from client.client_systems import wait_until
+from synod.framework.runs import is_creation_key
 from synod.framework.service.hosting import _lifespan
 from synod.framework.service.steps import _unprotected
-from synod.framework.shards import is_creation_key
 
 
 def client_of(app):

@@ -31,7 +31,8 @@ from starlette.routing import Mount, Route, WebSocketRoute
 
 import synod
 from framework.service.routes.route_keys import keys_of, project
-from synod.framework.shards import KeyRules, KeyTooLong, creation_key, run_if_any
+from synod.framework.directory import KeyRules, KeyTooLong
+from synod.framework.runs import creation_key, run_if_any
 
 ID = "3fa85f64-5717-4562-b3fc-2c963f66afa6"
 

@@ -21,7 +21,7 @@ from framework.state.state_world import intercept_next_commit
 from synod.base import ConnectionLoss, NotApplied, OutcomeUnknown, QuotaExceeded
 from synod.client import ACL, PERM_READ, Unavailable
 from synod.formats.state import StoredCall
-from synod.framework.shards import creation_key
+from synod.framework.runs import creation_key
 from synod.framework.state import Conflict, RequestId, cause_of, unsaved
 from synod.framework.state.bulk import KEYS
 from synod.framework.state.cell import CellStore

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterator
 from contextvars import ContextVar
 
-from synod.framework.shards import Run, run_if_any
+from synod.framework.runs import Run, run_if_any
 
 _token: ContextVar[tuple[int | None, Run | None]] = ContextVar("synod_fencing_token", default=(None, None))
 """The token of a system's handler, and the run that has called that system."""

@@ -15,7 +15,7 @@ from contextvars import ContextVar
 from typing import Final
 
 from synod.base import NotApplied
-from synod.framework.shards import run_if_any
+from synod.framework.runs import run_if_any
 
 from ._problems import Problem
 from ._types import Scope

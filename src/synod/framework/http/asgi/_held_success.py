@@ -17,7 +17,7 @@ import logging
 from typing import Final
 
 from synod.base import OutcomeUnknown, UserError
-from synod.framework.shards import UNSETTLED_BLOCKS, BlockStatus
+from synod.framework.runs import UNSETTLED_BLOCKS, BlockStatus
 
 from ._problems import Problem
 from ._types import App, Message, Receive, Scope, Send

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from synod.framework.shards import GENERATED_KEY_PREFIX, run_if_any
+from synod.framework.runs import GENERATED_KEY_PREFIX, run_if_any
 
 RESERVED_PREFIX: Final = GENERATED_KEY_PREFIX.encode()
 

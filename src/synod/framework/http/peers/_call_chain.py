@@ -13,7 +13,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from synod.framework.http.asgi import Scope
-from synod.framework.shards import run_if_any
+from synod.framework.runs import run_if_any
 
 CHAIN_HEADER: Final = b"synod-chain"
 """Lists the keys of the runs that are waiting for this request."""

@@ -25,7 +25,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from synod.base import BadArguments, is_loopback, split_address
-from synod.framework.shards import Instance
+from synod.formats.services import Instance
 from synod.runtime.platform import detect_dead_peer
 
 from ._connection import Broken, Connection, NotSent, PeerResponse

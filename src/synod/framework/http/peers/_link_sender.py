@@ -20,8 +20,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from synod.formats.services import Instance
 from synod.framework.http.asgi import UNAPPLIED, Send, Upload
-from synod.framework.shards import Instance
 from synod.runtime.platform import discard_unsent
 
 from ._client import CONNECT_S, KEPT_S, connect, peer_of

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from synod.framework.shards import Directory
+from synod.framework.directory import Directory
 
 GONE_S: Final = 1.0
 """Interval between checks that the instance which handles a request is still listed."""

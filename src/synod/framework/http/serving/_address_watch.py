@@ -18,7 +18,8 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from synod.base import is_loopback
-from synod.framework.shards import Directory, Instance
+from synod.formats.services import Instance
+from synod.framework.directory import Directory
 from synod.runtime.own_address import LOOPBACK, is_own_address
 
 from ._supervisor import supervisor

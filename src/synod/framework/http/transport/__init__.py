@@ -4,7 +4,7 @@
 
     the service consists of        instances are found by      requests are sent by
     -----------------------------  --------------------------  -----------------------------------------------------
-    `synod.Service` instances      `shards.Directory`          `_owned_service`: a write goes to the owner of its key
+    `synod.Service` instances      `directory.Directory`       `_owned_service`: a write goes to the owner of its key
     `Registration` entries         `_discovery`, `_registry`   `_balancers` picks an instance, and `_pools` connects
 
 `_outcomes` classifies responses and errors; `DistributedSystem` uses it as well.

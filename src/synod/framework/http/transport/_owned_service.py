@@ -24,6 +24,7 @@ from urllib.parse import unquote
 from synod.base import NoAuth, NoNode
 from synod.client import Cell
 from synod.framework.balance import Balancer, Endpoint, NoEndpoint, Outcome, Pick, View
+from synod.framework.directory import ROOT, Directory
 from synod.framework.http.asgi import (
     APPLIED_HEADER,
     SAFE_METHODS,
@@ -52,7 +53,7 @@ from synod.framework.http.peers import (
 )
 from synod.framework.http.registry import service_path
 from synod.framework.picking import Attempts, PolicyChoice, make_balancer, now_micros
-from synod.framework.shards import GENERATED_KEY_PREFIX, ROOT, Directory, is_creation_key
+from synod.framework.runs import GENERATED_KEY_PREFIX, is_creation_key
 
 from ._balancers import result_of_lookup
 from ._caller_reports import CallerReports

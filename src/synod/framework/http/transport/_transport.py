@@ -31,7 +31,7 @@ from synod.framework.picking import (
     now_micros,
     outcome_of_status,
 )
-from synod.framework.shards import current_gate, run_if_any
+from synod.framework.runs import current_gate, run_if_any
 
 from ._balancers import ServiceBalancers, key_bytes
 from ._load import parse_report

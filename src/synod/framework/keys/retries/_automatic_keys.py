@@ -18,9 +18,10 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from synod.framework.http.asgi import Message, Send
+from synod.framework.runs import AUTOMATIC_KEY_PREFIX
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries import RECORD_BYTES_MAX, request_id
-from synod.framework.shards import AUTOMATIC_KEY_PREFIX, RunIds
+from synod.framework.shards import RunIds
 
 _log = logging.getLogger("synod.state")
 

@@ -24,9 +24,9 @@ from typing import Final, NamedTuple
 from synod.base import OutcomeUnknown
 from synod.framework.http.asgi import Problem
 from synod.framework.http.peers import FUNCTIONS_PREFIX, Headers
+from synod.framework.runs import GENERATED_KEY_PREFIX, run_if_any
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries import CURRENT_CALLS, Lifetime, RequestCalls, caller_of, fingerprint_of
-from synod.framework.shards import GENERATED_KEY_PREFIX, run_if_any
 
 from ._read_results import KEYS, READ_BYTES_MAX, READS, ReadResult, UnstoredReads
 from ._refusal import UNDONE, refusal_in

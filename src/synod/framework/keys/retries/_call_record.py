@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from synod.framework.http.asgi import Send
 from synod.framework.keys.state import Stage
+from synod.framework.runs import Run
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries import Lifetime, RetryRecord, StoredResponse
 from synod.framework.service.routes import KeyTable
-from synod.framework.shards import Run
 from synod.framework.state.commit import Entry, EntryLoader
 
 from ._call_ids import current_calls

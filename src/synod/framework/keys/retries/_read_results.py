@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 from synod.base import NotApplied, OutcomeUnknown
 from synod.formats.state import StoredCall
 from synod.framework.http.asgi import Message, Send
+from synod.framework.runs import Run
 from synod.framework.service.retries import RESULT_BYTES_MAX, Fingerprint, record_of
-from synod.framework.shards import Run
 from synod.framework.state import RequestId, unsaved
 from synod.framework.state.commit import Entry, EntryLoader
 

@@ -22,9 +22,9 @@ from typing import Final
 
 from synod.framework.http.asgi import Problem
 from synod.framework.http.peers import FUNCTIONS_PREFIX
+from synod.framework.runs import Run
 from synod.framework.service.retries import Fingerprint, StoredResponse
 from synod.framework.service.routes import KeyTable, stored_shape
-from synod.framework.shards import Run
 from synod.framework.state import RequestId
 from synod.framework.state.commit import EntryLoader
 from synod.framework.state.location import pattern_of

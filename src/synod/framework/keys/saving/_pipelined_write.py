@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 
 from synod.base import OutcomeUnknown, SynodError
 from synod.framework.keys.state import Stage
-from synod.framework.shards import Gate
+from synod.framework.runs import Gate
 from synod.framework.state.saves import Saves
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from synod.formats.state import StoredCall
-from synod.framework.shards import Run
+from synod.framework.runs import Run
 from synod.framework.state.commit import Entry
 
 _log = logging.getLogger("synod.state")

@@ -14,11 +14,12 @@ from synod.framework.http.asgi import App, Send
 from synod.framework.keys.retries import AutomaticKeys, KeyedRecord, reporting_key
 from synod.framework.keys.state import Pipelines, Stage
 from synod.framework.keys.transactions import Borrower, KeyedAttempt
+from synod.framework.runs import Gate, Run, current_run
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.retries import CURRENT_CALLS, request_id
 from synod.framework.service.saving import SavingResponse, Storage, begin_delivery, problem_of, respond_as_delivered
 from synod.framework.service.transactions import Progress
-from synod.framework.shards import Gate, KeyTurn, QueueEntry, Run, current_run
+from synod.framework.shards import KeyTurn, QueueEntry
 from synod.framework.state.commit import Entry, Identity, Loan, StoredEntry
 from synod.framework.state.queries import ViewSpec
 from synod.framework.state.saves import KeyState, Saves

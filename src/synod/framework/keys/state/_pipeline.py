@@ -18,7 +18,8 @@ from typing import Any, Final
 
 from synod.base import LockLost, NotApplied, QuotaExceeded, SynodError
 from synod.formats.state import StoredCall
-from synod.framework.shards import QueueEntry, Run
+from synod.framework.runs import Run
+from synod.framework.shards import QueueEntry
 from synod.framework.state import unsaved
 from synod.framework.state.commit import CallSender, Collision, Delivery, Identity, Slot, Store, StoredEntry
 

@@ -16,10 +16,10 @@ from typing import Any, Final, NoReturn
 from synod.base import NotApplied, UserError
 from synod.formats.state import StoredCall
 from synod.framework.keys.state import Stage
+from synod.framework.runs import Run, is_creation_key, run_if_any
 from synod.framework.service.kinds import Write
 from synod.framework.service.routes import Keyed
 from synod.framework.service.transactions import CURRENT_ATTEMPT, Progress, Reason
-from synod.framework.shards import Run, is_creation_key, run_if_any
 from synod.framework.state import Conflict, unsaved
 from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, Borrowed, CallSender, Loan, StoredEntry
 from synod.framework.state.saves import KeyState

@@ -16,9 +16,10 @@ from __future__ import annotations
 from typing import Final
 
 from synod.base import NotApplied
+from synod.framework.runs import is_creation_key
 from synod.framework.service.kinds import PATIENCE_S
 from synod.framework.service.routes import Keyed
-from synod.framework.shards import EXTENSION_S, WAIT_S, is_creation_key
+from synod.framework.shards import EXTENSION_S, WAIT_S
 from synod.framework.state.commit import Loan
 
 from ._borrowing import Borrower, Borrowing, LenderLost

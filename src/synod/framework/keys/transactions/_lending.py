@@ -19,10 +19,12 @@ from typing import Final
 
 from synod.base import NotApplied, SynodError
 from synod.client._internal import start_task
+from synod.formats.services import shard_of
 from synod.framework.http.asgi import Problem, Receive, Send
 from synod.framework.http.peers import SETTLED, InstanceMonitor
+from synod.framework.runs import Run, current_run
 from synod.framework.service.kinds import LEND_PATH, LOAN_HEADER
-from synod.framework.shards import Holder, Ownership, Run, current_run, shard_of
+from synod.framework.shards import Holder, Ownership
 from synod.framework.state import cause_of
 from synod.framework.state.commit import Loan, Store
 

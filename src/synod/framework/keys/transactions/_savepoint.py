@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
+from synod.framework.runs import Run
 from synod.framework.service.routes import Keyed
 from synod.framework.service.transactions import OwnKey
-from synod.framework.shards import RUN_S, Run
+from synod.framework.shards import RUN_S
 from synod.framework.state.commit import Loan
 from synod.framework.state.saves import CURRENT_SAVES, KeyState, Saves
 from synod.framework.tables import Phase

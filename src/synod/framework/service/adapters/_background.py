@@ -21,8 +21,8 @@ from functools import partial
 from typing import Any
 
 from synod.framework.http.asgi import Scope
+from synod.framework.runs import current_gate
 from synod.framework.service.saving import SavingResponse, current_response
-from synod.framework.shards import current_gate
 
 from ._watch import Watch, current_watch
 

@@ -15,12 +15,12 @@ import sys
 from typing import Any, Final
 
 from synod.framework.http.asgi import SAFE_METHODS, Scope, note_cause
+from synod.framework.runs import CURRENT_RUN
 from synod.framework.service.admission import STEP_TIMER_IN_SCOPE
 from synod.framework.service.hosting import exit_as_error, is_in_request
 from synod.framework.service.instance import test_fixtures
 from synod.framework.service.routes import ADMISSION_IN_SCOPE, Route, django_methods
 from synod.framework.service.saving import current_response
-from synod.framework.shards import CURRENT_RUN
 from synod.runtime.libraries import part_of
 
 from ._bypass import Detour, Response, TableService, arriving, service_around, wsgi_detour

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from synod.framework.http.asgi import SAFE_METHODS
+from synod.framework.runs import current_gate
 from synod.framework.service.instance import test_fixtures
 from synod.framework.service.routes import ADMISSION_IN_SCOPE, Route, flask_methods
-from synod.framework.shards import current_gate
 
 from ._background import gate_callback
 from ._bypass import Response, arriving, service_around, wsgi_detour

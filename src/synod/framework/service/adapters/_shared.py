@@ -17,11 +17,11 @@ from typing import Final
 from synod.base import OutcomeUnknown
 from synod.client import Unavailable
 from synod.framework.http.asgi import Effects, Problem, writes_by_method
+from synod.framework.runs import run_if_any
 from synod.framework.service.hosting import SiteCalls
 from synod.framework.service.routes import WRITE_METHODS, BadKeyArgument, Route, mark_of
 from synod.framework.service.saving import current_response, problem_of
 from synod.framework.service.transactions import Restart
-from synod.framework.shards import run_if_any
 from synod.framework.state import BadQuery, TooLarge
 from synod.framework.tables import Taken
 

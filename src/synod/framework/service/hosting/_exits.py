@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final
 
-from synod.framework.shards import CURRENT_RUN
+from synod.framework.runs import CURRENT_RUN
 
 _IN_UNKEYED_REQUEST: Final = ContextVar("synod_in_unkeyed_request", default=False)
 

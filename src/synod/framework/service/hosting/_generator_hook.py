@@ -20,7 +20,7 @@ from collections.abc import AsyncGenerator, Callable
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final, TypeAlias
 
-from synod.framework.shards import CURRENT_RUN
+from synod.framework.runs import CURRENT_RUN
 
 _Stream: TypeAlias = "AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]"
 

@@ -11,9 +11,10 @@ import asyncio
 import ssl
 
 from synod.client import Cell
+from synod.formats.services import Instance
 from synod.framework.http.asgi import READY_PATH
 from synod.framework.http.peers import LOCAL_RESOURCE_ERRORS, Broken, NotSent, PeerClient, peer_of
-from synod.framework.shards import SILENT_S, Instance, ProbeResult
+from synod.framework.shards import SILENT_S, ProbeResult
 
 
 def unreachable(owner: Instance, failure: Exception | None, cell: Cell) -> str:

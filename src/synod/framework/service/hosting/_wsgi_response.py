@@ -17,7 +17,7 @@ from typing import Any, Final
 from wsgiref.types import WSGIApplication, WSGIEnvironment
 
 from synod.framework.http.asgi import Message, Send, Upload, lazy_timeout
-from synod.framework.shards import run_if_any
+from synod.framework.runs import run_if_any
 
 SEND_S: Final = 60.0
 """Maximum time for which a client that reads nothing holds a thread [nginx's `send_timeout`]."""

@@ -25,9 +25,9 @@ from typing import Final
 from synod.base import SECOND, SynodError, UserError
 from synod.client import Cell, Unavailable
 from synod.client._internal import silence_of
+from synod.framework.directory import Directory, KeyRules
 from synod.framework.http.asgi import Effects, Message, Problem, Send
 from synod.framework.http.peers import Links, NotSent, prove_write_access
-from synod.framework.shards import Directory, KeyRules
 from synod.framework.state import unsaved
 from synod.framework.state.location import StateOptions
 

@@ -34,8 +34,8 @@ from typing import Final
 from synod.client import Cell, Unavailable
 from synod.client._internal import waiting
 from synod.formats.services import LOAD_PREFIX, CopyState, Instance, Load
+from synod.framework.directory import InstanceEntry
 from synod.framework.http.serving import supervisor
-from synod.framework.shards import InstanceEntry
 
 from ._instance_views import InstanceViews
 

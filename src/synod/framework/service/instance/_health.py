@@ -28,7 +28,8 @@ from typing import Final
 from synod.base import SynodError
 from synod.client import Cell
 from synod.client._internal import is_simulated
-from synod.framework.shards import ContendedKeys, Ownership, Stalls
+from synod.framework._contended_keys import ContendedKeys
+from synod.framework.shards import Ownership, Stalls
 from synod.framework.state.cell import CellStore
 from synod.framework.state.commit import Store
 from synod.framework.state.location import LocatedStore

@@ -22,8 +22,10 @@ from synod.formats.services import (
     ReportRequest,
     RouteCounts,
 )
+from synod.framework._contended_keys import ContendedKeys
 from synod.framework.http.registry import WINDOW_S, Counts, Rates, Reports
-from synod.framework.shards import ContendedKeys, Ownership, Stalls, is_creation_key
+from synod.framework.runs import is_creation_key
+from synod.framework.shards import Ownership, Stalls
 from synod.wire import PERM_READ
 
 from ._traffic import Traffic

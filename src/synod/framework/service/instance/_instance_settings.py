@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from synod.formats.state import StoredCall
+from synod.framework.directory import KeyRules
 from synod.framework.http.asgi import App
 from synod.framework.service.routes import KeyTable
 from synod.framework.service.tasks import CallLimits, Receiver
-from synod.framework.shards import KeyRules
 from synod.framework.state.location import StateOptions
 from synod.framework.state.queries import ViewSpec
 from synod.framework.tables import Catalog

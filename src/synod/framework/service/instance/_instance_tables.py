@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 from synod.base import SynodError, UserError
 from synod.client import Cell, Unavailable
+from synod.framework._contended_keys import ContendedKeys
 from synod.framework.service.tasks import Outbox
-from synod.framework.shards import ContendedKeys
 from synod.framework.state import unsaved
 from synod.framework.state.cell import CellStore
 from synod.framework.state.commit import Store

@@ -14,8 +14,9 @@ from typing import Final
 
 from synod.base import NoNode
 from synod.client import Cell
+from synod.formats.services import Instance
 from synod.formats.state import Schemas
-from synod.framework.shards import ROOT, Instance
+from synod.framework.directory import ROOT
 
 RELEASES_MAX: Final = 8
 """How many releases a stack remembers."""

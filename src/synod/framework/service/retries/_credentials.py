@@ -23,8 +23,8 @@ from collections.abc import Container, Iterable
 from functools import lru_cache
 from typing import Final
 
+from synod.framework.runs import GENERATED_KEY_PREFIX
 from synod.framework.service.kinds import Write
-from synod.framework.shards import GENERATED_KEY_PREFIX
 
 _STANDARD: Final = frozenset({b"authorization", b"cookie", b"x-api-key"})
 

@@ -8,9 +8,10 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
+from synod.framework.directory import KEY_BYTES_MAX
 from synod.framework.http.asgi import Problem, Scope, idempotency_key_of
 from synod.framework.service.kinds import Write
-from synod.framework.shards import KEY_BYTES_MAX, NO_IDS, RunIds
+from synod.framework.shards import NO_IDS, RunIds
 
 from ._credentials import sender_of
 

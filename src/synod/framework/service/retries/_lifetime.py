@@ -22,8 +22,9 @@ from typing import Final, NamedTuple
 
 from synod.formats.state import BACKOFF_S_MAX
 from synod.framework._limits import ATTEMPTS_MAX
+from synod.framework.runs import GENERATED_KEY_PREFIX
 from synod.framework.service.kinds import Write
-from synod.framework.shards import EXTENSION_S, GENERATED_KEY_PREFIX, DefaultWait
+from synod.framework.shards import EXTENSION_S, DefaultWait
 from synod.framework.state import RequestId
 from synod.framework.state.commit import RESPONSE_KEPT_S
 

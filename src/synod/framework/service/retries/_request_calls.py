@@ -12,8 +12,8 @@ from typing import Final, Protocol
 
 from synod.base import OutcomeUnknown
 from synod.framework.http.asgi import Message, Problem, Receive, Send
+from synod.framework.runs import Run
 from synod.framework.service.kinds import Handler, Write
-from synod.framework.shards import Run
 
 _log = logging.getLogger("synod.state")
 

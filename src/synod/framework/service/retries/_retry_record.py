@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from synod.framework.http.asgi import Send
+from synod.framework.runs import Run
 from synod.framework.service.kinds import Write
-from synod.framework.shards import Run
 from synod.framework.state.commit import Entry
 
 from ._credentials import caller_of, fingerprint_of

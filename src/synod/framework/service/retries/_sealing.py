@@ -13,7 +13,7 @@ import hashlib
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
-from synod.framework.shards import GENERATED_KEY_PREFIX
+from synod.framework.runs import GENERATED_KEY_PREFIX
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM

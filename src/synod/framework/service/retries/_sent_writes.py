@@ -13,8 +13,8 @@ from typing import Final
 
 from synod.base import OutcomeUnknown
 from synod.framework.http.asgi import Problem
+from synod.framework.runs import GENERATED_KEY_PREFIX, Run
 from synod.framework.service.kinds import Write
-from synod.framework.shards import GENERATED_KEY_PREFIX, Run
 from synod.framework.state.commit import EntryLoader
 
 from ._lifetime import request_id

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from typing import Any, Final
 
+from synod.framework.directory import KEY_BYTES_MAX
 from synod.framework.http.asgi import OWN_KEYS
-from synod.framework.shards import KEY_BYTES_MAX
 
 from ._decorators import options_of
 from ._route import RouteRule

@@ -1,6 +1,6 @@
 """Operations on path templates such as `/posts/{post:int}:like`. All of them are pure functions of strings.
 
-Unlike the templates that callers read (`synod.framework.shards.KeyRules`), a segment may mix parameters with literal text.
+Unlike the templates that callers read (`synod.framework.directory.KeyRules`), a segment may mix parameters with literal text.
 """
 
 from __future__ import annotations

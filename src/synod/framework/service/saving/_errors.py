@@ -5,10 +5,10 @@ from __future__ import annotations
 import logging
 
 from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError
+from synod.framework.directory import KeyTooLong
 from synod.framework.http.asgi import Problem
 from synod.framework.service.routes import BadKeyArgument
 from synod.framework.service.transactions import OwnKey
-from synod.framework.shards import KeyTooLong
 from synod.framework.state import BadQuery, cause_of
 from synod.framework.tables import Taken
 

@@ -19,6 +19,7 @@ from typing import Final, Protocol
 
 from synod.base import OutcomeUnknown, QuotaExceeded, SynodError, UserError
 from synod.framework.http.asgi import App, Effects, Message, Send, ignored_retry, layer_with
+from synod.framework.runs import Run, run_if_any
 from synod.framework.service.hosting import on_loop
 from synod.framework.service.retries import (
     BODY_BYTES_MAX,
@@ -29,7 +30,6 @@ from synod.framework.service.retries import (
     without_response,
 )
 from synod.framework.service.transactions import Attempt, Restart
-from synod.framework.shards import Run, run_if_any
 from synod.framework.state import StateMismatch
 from synod.framework.state.saves import KeyState, Saves
 from synod.framework.tables import Taken, Transaction

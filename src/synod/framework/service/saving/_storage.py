@@ -10,12 +10,12 @@ from typing import Final
 from synod.base import SynodError, UserError
 from synod.framework._work import CURRENT_WORK
 from synod.framework.http.asgi import Send
+from synod.framework.runs import Run, current_run
 from synod.framework.service.hosting import close_streams, on_loop
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.retries import SentWrites, request_id
 from synod.framework.service.tasks import Outbox
 from synod.framework.service.transactions import CURRENT_ATTEMPT, Attempt
-from synod.framework.shards import Run, current_run
 from synod.framework.state.commit import Delivery, Store
 from synod.framework.state.location import StateReader
 from synod.framework.tables import ENDINGS, Catalog, Phase, RequestTransactions

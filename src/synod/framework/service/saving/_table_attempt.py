@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Sequence
 
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
+from synod.framework.runs import Run
 from synod.framework.service.transactions import Progress
-from synod.framework.shards import Run
 from synod.framework.state import Conflict
 from synod.framework.tables import Phase, RequestTransaction, Restart, Transaction, forced_restarts
 

@@ -10,10 +10,10 @@ from functools import partial
 
 from synod.base import SynodError
 from synod.framework.http.asgi import Send
+from synod.framework.runs import current_run
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.retries import CURRENT_CALLS, RetryRecord
 from synod.framework.service.transactions import Progress
-from synod.framework.shards import current_run
 from synod.framework.state.saves import Saves
 from synod.framework.tables import RequestTransactions
 

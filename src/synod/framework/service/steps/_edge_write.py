@@ -25,13 +25,14 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from synod.formats.services import Instance
+from synod.framework.directory import Directory
 from synod.framework.http.asgi import UNAPPLIED, Effects, Message, Problem, Send
 from synod.framework.http.peers import Broken
 from synod.framework.http.serving import ResponseFinalizer
 from synod.framework.service.hosting import RETRY_AFTER_S, SiteCalls, expected
 from synod.framework.service.instance import EdgeLink, LocalInstance
 from synod.framework.service.kinds import Write
-from synod.framework.shards import Directory, Instance
 
 from ._forwarder import Forwarder
 from ._steps import Steps

@@ -6,9 +6,9 @@ from asyncio import CancelledError
 from contextlib import suppress
 from typing import Final
 
+from synod.framework.directory import KeyTooLong
 from synod.framework.http.asgi import Effects, Problem, Scope, Send
 from synod.framework.service.hosting import exit_as_error
-from synod.framework.shards import KeyTooLong
 
 FAILURES: Final = (KeyTooLong, Problem, SystemExit, BaseExceptionGroup, CancelledError)
 

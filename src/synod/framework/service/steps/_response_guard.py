@@ -32,8 +32,9 @@ from synod.framework.http.asgi import (
     note_cause,
 )
 from synod.framework.http.serving import ResponseFinalizer
+from synod.framework.runs import Run
 from synod.framework.service.hosting import expected
-from synod.framework.shards import KeyTurn, Run, RunCancelled
+from synod.framework.shards import KeyTurn, RunCancelled
 
 _log = logging.getLogger("synod.service.requests")
 

@@ -22,23 +22,14 @@ from asyncio import AbstractEventLoop
 from functools import partial
 from typing import Final
 
+from synod.formats.services import Instance, shard_of
 from synod.framework.http.asgi import LEFT, UPLOAD_S, Problem, Send
+from synod.framework.runs import AUTOMATIC_KEY_PREFIX, CURRENT_RUN, Run, is_creation_key
 from synod.framework.service.hosting import FirstIterationHook, close_streams, contain_exits, install_generator_hook
 from synod.framework.service.instance import AutomaticKey, LocalInstance
 from synod.framework.service.kinds import PATIENCE_S, Handler, Write
 from synod.framework.service.retries import RequestCalls, hide_automatic_key, ids_of
-from synod.framework.shards import (
-    AUTOMATIC_KEY_PREFIX,
-    CURRENT_RUN,
-    CallerLeft,
-    Elsewhere,
-    Instance,
-    KeyBusy,
-    KeyTurn,
-    Run,
-    is_creation_key,
-    shard_of,
-)
+from synod.framework.shards import CallerLeft, Elsewhere, KeyBusy, KeyTurn
 
 from ._forwarder import Forwarder
 from ._response_guard import ResponseGuard

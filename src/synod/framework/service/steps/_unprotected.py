@@ -24,11 +24,11 @@ from synod.framework.http.asgi import (
     writes_by_method,
 )
 from synod.framework.http.peers import chain_of, propagating_chain
+from synod.framework.runs import without_run
 from synod.framework.service.hosting import unkeyed_request
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries import CURRENT_CALLS, RequestCalls
 from synod.framework.service.routes import Route
-from synod.framework.shards import without_run
 
 _log = logging.getLogger("synod.service.requests")
 

@@ -37,10 +37,12 @@ from synod.client._internal import clock_here
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts, StoredCall
 from synod.framework._errors import NodeError, UnfinishedRequest
 from synod.framework._work import UnsavedChange
+from synod.framework.directory import KeyTooLong
 from synod.framework.http.asgi import Message, Problem, Send
+from synod.framework.runs import Run, current_run
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.transactions import Attempt, AttemptHandler, OwnKey
-from synod.framework.shards import KeyTooLong, Run, RunCancelled, Stalls, call_after, current_run
+from synod.framework.shards import RunCancelled, Stalls, call_after
 from synod.framework.state.commit import CallTable
 from synod.framework.tables import DoubtfulChange
 

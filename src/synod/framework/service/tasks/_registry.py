@@ -9,8 +9,9 @@ from typing import Final
 
 from synod.base import LockLost, UserError
 from synod.framework.http.asgi import Send
+from synod.framework.runs import current_run
 from synod.framework.service.kinds import Write
-from synod.framework.shards import RunCancelled, current_run
+from synod.framework.shards import RunCancelled
 from synod.framework.tables import Restart
 
 from ._failure_log import FailureLog

@@ -20,8 +20,8 @@ from synod.base import UserError
 from synod.client._internal import rng_here
 from synod.formats.state import CallFields, Signature
 from synod.framework.http.peers import FUNCTIONS_PREFIX
+from synod.framework.runs import CREATION_KEY
 from synod.framework.service.routes import Keyed, argument_text, stored_shape
-from synod.framework.shards import CREATION_KEY
 from synod.framework.state.location import TTL_S_MAX
 from synod.framework.state.saves import send_call
 from synod.framework.tables import Catalog, hand_over, watching_sent_call

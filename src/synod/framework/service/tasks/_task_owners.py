@@ -19,9 +19,12 @@ import logging
 from typing import Final
 
 from synod.base import SynodError
+from synod.formats.services import shard_of
+from synod.framework.directory import KeyTooLong
 from synod.framework.http.peers import FUNCTIONS_PREFIX
+from synod.framework.runs import is_creation_key
 from synod.framework.service.routes import KeyTable
-from synod.framework.shards import KeyTooLong, Ownership, is_creation_key, shard_of
+from synod.framework.shards import Ownership
 
 from ._failure_log import FailureLog
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable
 from typing import Final, Literal, NoReturn
 
 from synod.base import NotApplied, measure
-from synod.framework.shards import Run
+from synod.framework.runs import Run
 from synod.framework.tables import CachedRecords, Phase, Restart, Transaction
 from synod.framework.tables.contention import Contention
 

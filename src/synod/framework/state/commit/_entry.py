@@ -17,7 +17,7 @@ from typing import Final
 
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
-from synod.framework.shards import is_creation_key
+from synod.framework.runs import is_creation_key
 from synod.framework.state import conflict_of, unsaved
 from synod.framework.state.models import EMPTY
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from synod.formats.state import RequestId, StoredCall
-from synod.framework.shards import Run
+from synod.framework.runs import Run
 
 from ._calls import CallTable, Delivery
 

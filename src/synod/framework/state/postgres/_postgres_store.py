@@ -14,7 +14,7 @@ from synod.client import Cell, Unavailable
 from synod.client._internal import start_loop
 from synod.formats.state import Layout
 from synod.framework._pace import map_keys
-from synod.framework.shards import is_creation_key
+from synod.framework.runs import is_creation_key
 from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.bulk import KEYS
 from synod.framework.state.models import EMPTY

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar, overload
 
 from synod.base import UserError
-from synod.framework.shards import is_creation_key, run_if_any
+from synod.framework.runs import is_creation_key, run_if_any
 from synod.framework.state import unsaved
 from synod.framework.state.commit import Entry
 from synod.framework.state.models import EMPTY, WorkingCopy

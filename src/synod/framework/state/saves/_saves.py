@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 
 from synod.base import OutcomeUnknown, SynodError, UserError
 from synod.formats.state import StoredCall
-from synod.framework.shards import Run, run_if_any
+from synod.framework.runs import Run, run_if_any
 from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, CallSender
 
 from ._copies import Copy

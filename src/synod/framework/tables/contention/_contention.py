@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from synod.client import Unavailable
-from synod.framework.shards import ContendedKeys
+from synod.framework._contended_keys import ContendedKeys
 from synod.framework.state import unsaved
 from synod.framework.state.commit import Collision, Commit, Committer, Search, TableContended, Versioned
 from synod.framework.state.models import EMPTY

@@ -13,9 +13,9 @@ from synod.base import NoAuth, NoNode, SynodError
 from synod.client import ACL, OPEN_ACL, Cell
 from synod.client._internal import waiting
 from synod.formats.state import Layout, WorkerEntry, WorkerRegistry
+from synod.framework.directory import Directory, InstanceEntry
 from synod.framework.http.asgi import Problem
 from synod.framework.http.peers import prove_write_access
-from synod.framework.shards import Directory, InstanceEntry
 
 
 class Registry:

@@ -14,13 +14,13 @@ from typing import Final
 
 from synod.base import SynodError, UserError
 from synod.client._internal import is_simulated, start_loop, start_with_retries
+from synod.formats.services import Instance
 from synod.framework.distributed_system.backends import Backend, Handlers
 from synod.framework.distributed_system.nodes import is_async
 from synod.framework.distributed_system.workers.common import Head, Registry, current_invocation
 from synod.framework.http.peers import NotSent
 from synod.framework.http.serving import AddressWatch, internal_ports_of, own_address
 from synod.framework.key_locks import TRY_S, key_name
-from synod.framework.shards import Instance
 from synod.runtime.own_address import LOOPBACK, chosen_host, means_loopback
 
 from ._runner import HandlerRunner

@@ -7,7 +7,7 @@ from concurrent.futures import Future
 import pytest
 
 import synod
-from synod.framework.shards import Run
+from synod.framework.runs import Run
 
 
 def test_a_lost_run_stays_lost() -> None:

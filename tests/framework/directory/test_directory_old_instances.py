@@ -9,7 +9,7 @@ from pydantic import BaseModel
 import synod
 from _cells import synod as command
 from _waiting import wait_until
-from synod.framework.shards import _old_instances
+from synod.framework.directory import _old_instances
 
 ENTRY = "/shards/shop/instances/web1"
 ADVICE = "Upgrade all instances to 0.11.0 first, or stop them all"

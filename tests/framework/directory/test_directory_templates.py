@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from _cases import in_one_test
 from synod.base import UserError
-from synod.framework.shards import KeyRules, KeyTooLong
+from synod.framework.directory import KeyRules, KeyTooLong
 
 names = st.text(st.characters(exclude_characters="/"), min_size=1, max_size=5)
 

@@ -3,7 +3,7 @@
 A key has at most one run in the whole cluster, provided that clocks drift by less than the lease's safety margin. A clock jump or
 a paused process can break that. The database then has to reject the stale writer, by comparing `Run.token`.
 
-Only this package assigns the fields of a run. Other packages report to it through its `note_` and `attach_` methods.
+Only the code that starts a run assigns its fields. Other packages report to it through its `note_` and `attach_` methods.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from ._shown_names import shown_loss
 if TYPE_CHECKING:
     from ._block_status import BlockStatus
     from ._gate import Gate
-    from ._key_turn import KeyTurn
+    from ._turn import Turn
 
 _ENDED: Final = "its request has ended"
 
@@ -149,7 +149,7 @@ class Run:
         self.unsettled_blocks: list[BlockStatus] = []
         """The blocks that are open, or have discarded a retry's writes. A successful response depends on them."""
         self.works: set[Future[Any]] = set()
-        """The unfinished work that the request has started in threads and in other processes: see `_threads`."""
+        """The unfinished work that the request has started in threads and in other processes: see `shards._threads`."""
         self.streams: list[AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]] | None = []
         """The generators of its streamed answer, which the service closes before the run ends; None after that."""
         self.saver: Callable[[], Awaitable[None]] | None = None
@@ -158,7 +158,7 @@ class Run:
         """What must succeed before the request sends a write through `Transport`."""
         self.gate: Gate | None = None
         """In a pipelined service, what the request's outside effects wait for."""
-        self.turn: KeyTurn | None = None
+        self.turn: Turn | None = None
         """Its place in the key's queue, until it has given up the key."""
         self._fence = fence
         self._lease_left = lease_left  # returns the seconds until the lease expires if the cell stops responding

@@ -5,7 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from synod.base import SECOND
-from synod.framework.shards import ContendedKeys, _contended_keys
+from synod.framework import _contended_keys
+from synod.framework._contended_keys import ContendedKeys
 
 
 @pytest.fixture

@@ -1,0 +1,34 @@
+"""What the code inside a run may know of the run's place in the queue of its key."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+
+class Turn(Protocol):
+    """One request's turn at its key. `shards._key_turn` has the implementation.
+
+    Attributes:
+        what: describes the request to others, such as `POST /chats/17/run`.
+        is_answered: whether the caller may have the whole response, although the run has not ended.
+        request: what the service has noted about a request that had to wait.
+    """
+
+    what: str
+    is_answered: bool
+    request: Any
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether the handler's task was cancelled."""
+
+    @property
+    def waiting(self) -> Sequence[Any]:
+        """The turns that wait for this key."""
+
+    def pass_on(self) -> None:
+        """Let the key's next write in this instance start, unless a thread still works."""
+
+    def cancel(self, why: str, /) -> None:
+        """End the run. It holds its key until its cleanup has finished."""
