@@ -11,7 +11,7 @@ import gc
 
 import pytest
 
-from synod.client._clock import is_simulated
+from synod.client.connection._clock import is_simulated
 from synod.framework.service.instance import _instance
 from synod.framework.shards import KeyTurn
 

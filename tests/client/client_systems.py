@@ -27,7 +27,7 @@ from _peers import JVM, SynodCell, ZooKeeper
 from _waiting import PATIENCE_S, wait_until
 from synod.base import SECOND, NoNode, SynodError
 from synod.client import Cell, connect
-from synod.client._threads import _Outcome
+from synod.client.blocking._threads import _Outcome
 from synod.runtime.listeners import finish_accepting
 
 SYSTEMS = (

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import synod
 from client.limit_world import Judge
 from releases import previous_source
-from synod.client import _limit
+from synod.client.limits import _limit
 from synod.sim import Plan, run
 
 CALM = Plan.calm(replicas=1)

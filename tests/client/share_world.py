@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from synod.client._limit_ledger import Ledger, Mark
-from synod.client._limit_shares import Demand, Share
+from synod.client.limits._ledger import Ledger, Mark
+from synod.client.limits._shares import Demand, Share
 
 RATE, BURST = 4.0, 6.0
 COPIES = 3

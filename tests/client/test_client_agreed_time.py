@@ -11,7 +11,7 @@ import time_machine
 import synod
 from synod.base import SECOND
 from synod.client import boot_clock
-from synod.client._agreed_time import AgreedTime, agreed_time
+from synod.client.connection._agreed_time import AgreedTime, agreed_time
 
 
 def tell(clock, ahead_s, *, took_s=0, ago_s=0):

@@ -14,7 +14,7 @@ from _waiting import PATIENCE_S, wait_until
 from client.claims_world import run_story
 from client.client_systems import end_raised_at, expire
 from synod.base import BadArguments, ConnectionLoss, LocalProtocolError, LockLost, UserError
-from synod.client._claim import Tick, claim
+from synod.client.locks._claim import Tick, claim
 from synod.formats.jobs import JobRecord
 
 NOON = datetime(2027, 3, 1, 12, tzinfo=UTC)

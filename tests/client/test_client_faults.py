@@ -44,8 +44,8 @@ from synod.base import (
     UserError,
 )
 from synod.client import ACL, OPEN_ACL, PERM_READ, Cell, Create
-from synod.client._claim import claim, tick_of
 from synod.client._internal import SessionOptions
+from synod.client.locks._claim import claim, tick_of
 from synod.recipes import BlockingDoubleBarrier, BlockingQueue
 from synod.sim import Plan, run
 from synod.wire import CREATE_EPHEMERAL, CREATE_SEQUENTIAL

@@ -16,7 +16,7 @@ PATCHES = {
 
 PROGRAM = """
 import asyncio, threading, greenlet, synod
-from synod.client._threads import runs_event_loop
+from synod.client.blocking._threads import runs_event_loop
 
 switches = []
 greenlet.settrace(lambda *_: switches.append(None))

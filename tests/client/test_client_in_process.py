@@ -15,8 +15,9 @@ from dataclasses import make_dataclass
 import pytest
 
 import synod
-from synod.client import _in_process, forget_in_process_cell
+from synod.client import forget_in_process_cell
 from synod.client._internal import connect_or_local
+from synod.client.connection import _in_process
 from synod.service import AsyncDistributedSystem
 
 

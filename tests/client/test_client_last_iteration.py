@@ -6,8 +6,9 @@ import pytest
 
 import synod
 from _waiting import PATIENCE_S
-from synod.client import _blocking, _hold
 from synod.client._internal import threads
+from synod.client.blocking import _cell as _blocking
+from synod.client.locks import _hold
 
 STALL_S = 3_600
 

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from client.share_world import BURST, COPIES, JUMP_S, RATE, World
-from synod.client._limit_ledger import Ledger, Lending, Loan, Mark, Portion
-from synod.client._limit_lending import LOAN_S, with_loan
+from synod.client.limits._ledger import Ledger, Lending, Loan, Mark, Portion
+from synod.client.limits._lending import LOAN_S, with_loan
 
 FAULTS = ("late write", "lost response", "release", "restart", "give back")
 

@@ -257,7 +257,7 @@ def test_a_setting_can_steer_a_limit(before, after, caplog):
 
 def test_values_that_keep_differing_are_reported(caplog, monkeypatch):
     """Two limits at one path are a mistake."""
-    monkeypatch.setattr("synod.client._limit.DIFFERS_S", 3.0)
+    monkeypatch.setattr("synod.client.limits._limit.DIFFERS_S", 3.0)
 
     async def story(one, other):
         for _ in range(5):

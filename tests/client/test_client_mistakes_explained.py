@@ -9,7 +9,7 @@ import pytest
 
 import synod
 from synod.base import RemoteProtocolError
-from synod.client._replies import ReplyBuffer
+from synod.client.protocol._replies import ReplyBuffer
 
 
 async def test_with_on_an_asyncio_object_names_async_with(local_hosts):

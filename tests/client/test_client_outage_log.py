@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from _waiting import wait_for
 from synod.base import Address
-from synod.client import _outage
-from synod.client._outage import QUIET, OutageLog
+from synod.client.connection import _outage
+from synod.client.connection._outage import QUIET, OutageLog
 from synod.integrations.testing._cell import CellFixture
 
 HOSTS = [Address("db1", 2181), Address("db2", 2181)]

@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import synod
-from synod.client import BlockingCell, Unavailable, _process_cell
+from synod.client import BlockingCell, Unavailable
 from synod.client._internal import close_process_cell
+from synod.client.blocking import _process_cell
 from synod.testing import CellFixture
 
 

@@ -31,7 +31,8 @@ from synod.base import (
     SynodError,
     UserError,
 )
-from synod.client import Cell, Check, Create, Delete, SetData, Unavailable, _watch
+from synod.client import Cell, Check, Create, Delete, SetData, Unavailable
+from synod.client.znodes import _watch
 
 TIMEOUT_MS = 8_000
 LEASE = TIMEOUT_MS * 1_000 * 15 // 16
@@ -481,7 +482,7 @@ def test_a_closed_client_stays_closed(local_hosts, root):
 def test_only_an_acquire_looks_at_the_callers_stack(local_hosts, root, monkeypatch):
     """It finds out which request the thread serves, which takes longer the deeper the stack is."""
     looks = []
-    monkeypatch.setattr("synod.client._lock_owner._job_of_pool", lambda: looks.append(1))
+    monkeypatch.setattr("synod.client.fences._lock_owner._job_of_pool", lambda: looks.append(1))
     with synod.BlockingCell(local_hosts) as cell:
         lock = cell.lock(root)
         cell.create(f"{root}-other")

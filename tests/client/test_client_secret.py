@@ -11,8 +11,8 @@ from _tls import user_files
 from synod.base import Address, ConfigError
 from synod.certs import Keyring, Secret, write_file
 from synod.client import connect
-from synod.client._hosts import Hosts
 from synod.client._internal import find_credentials
+from synod.client.protocol._hosts import Hosts
 from synod.testing import CellFixture
 
 OLD, NEW = Secret.new(0), Secret.new(0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from client_world import DATA, HOSTS, LEASE, STAT, TIMEOUT, World
 
-import synod.client._session as session_module
+import synod.client.protocol._session as session_module
 from synod import wire
 from synod.base import (
     MILLISECOND,
@@ -24,8 +24,8 @@ from synod.base import (
     UserError,
 )
 from synod.client import Unavailable
-from synod.client._keepalive import PING_SHARE, SILENCE_MIN
-from synod.client._session import CLOSE_TIME, REJECTED_TOKEN_PAUSE
+from synod.client.protocol._keepalive import PING_SHARE, SILENCE_MIN
+from synod.client.protocol._session import CLOSE_TIME, REJECTED_TOKEN_PAUSE
 
 
 def kinds(answers):

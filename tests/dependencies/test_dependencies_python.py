@@ -10,8 +10,8 @@ from multiprocessing.pool import ThreadPool
 import pytest
 
 from server.tls_pair import Pair, at_once
-from synod.client._lock_blocks import _has_cancellation_pending
-from synod.client._lock_owner import this_caller
+from synod.client.fences._lock_owner import this_caller
+from synod.client.locks._lock_blocks import _has_cancellation_pending
 
 
 @pytest.mark.parametrize("kind", [ThreadPoolExecutor, ThreadPool])

@@ -11,7 +11,7 @@ from fastapi import FastAPI
 import synod
 from _waiting import wait_until
 from synod.client import Cell
-from synod.client._starting import START_ATTEMPTS
+from synod.client.connection._starting import START_ATTEMPTS
 from synod.framework.service.instance import _instance
 from synod.jobs import Jobs
 from synod.service import Registration

@@ -22,7 +22,7 @@ from django.core.management import execute_from_command_line
 from django.db import migrations
 from django.db.models.signals import post_migrate
 
-from synod.client import _blocking
+from synod.client.blocking import _cell as _blocking
 
 DIRECTORY = Path()
 

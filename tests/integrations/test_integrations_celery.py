@@ -175,7 +175,7 @@ def test_a_beat_whose_clock_is_ahead_lets_another_one_lead(
 def test_a_beat_whose_clock_is_behind_leads_only_until_another_waits(synod_cell: CellFixture, monkeypatch) -> None:
     """It would send nothing until its clock has caught up. But a single beat must keep working."""
     beat = Beat(synod_cell)
-    monkeypatch.setattr("synod.client._agreed_time.agreed_time.error_ms", lambda: -7_200_000)
+    monkeypatch.setattr("synod.client.connection._agreed_time.agreed_time.error_ms", lambda: -7_200_000)
     for _ in range(2):
         beat.send()
     other = synod_cell.connect_blocking().elect("/jobs/shop/.beat")

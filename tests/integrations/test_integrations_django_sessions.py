@@ -152,7 +152,7 @@ def test_a_machine_with_a_wrong_clock_logs_nobody_out(site, error_s):
     key = saved(3600, user="ann").session_key
     with (
         time_machine.travel(datetime.now(UTC) + timedelta(seconds=error_s)),
-        mock.patch("synod.client._agreed_time.agreed_time.error_ms", return_value=1_000 * error_s),
+        mock.patch("synod.client.connection._agreed_time.agreed_time.error_ms", return_value=1_000 * error_s),
     ):
         session = SessionStore(key)
         session["cart"] = [session["user"]]

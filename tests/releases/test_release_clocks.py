@@ -16,11 +16,10 @@ from releases.processes import (
 pytestmark = SIDE_BY_SIDE
 
 WRONG_CLOCK = """
-import asyncio, time, synod
-from synod.client import _agreed_time
-from synod.client._internal import report_wrong_clock
+import asyncio, inspect, time, synod
+from synod.client._internal import agreed_time, report_wrong_clock
 
-_agreed_time._machine_ms = lambda: time.time_ns() // 1_000_000 + 600_000
+inspect.getmodule(agreed_time)._machine_ms = lambda: time.time_ns() // 1_000_000 + 600_000
 
 async def main():
     async with synod.connect() as cell:

@@ -23,8 +23,10 @@ SERVICE = Path(__file__).with_name("service_with_tasks.py")
 pytestmark = [*SIDE_BY_SIDE, pytest.mark.parametrize(("writer", "reader"), [UPGRADE, ROLLBACK])]
 
 FAILING_LOOP = """
-import asyncio, synod
-from synod.client._background import publish_failure
+import asyncio, inspect, synod
+from synod.client._internal import start_loop
+
+publish_failure = inspect.getmodule(start_loop).publish_failure  # its module differs between releases
 
 async def main():
     async with synod.connect() as cell:

@@ -1,17 +1,15 @@
 """The client of a cell, for asyncio and for threads. It also works with Apache ZooKeeper.
 
-The client has three layers. From the bottom up:
+`_cell` has the API, `Cell`. The folders are its layers, and each imports only those below it:
 
-- `_session` is the protocol state machine, without I/O. `_keepalive` computes the lease on which locks rely.
-- `_driver` connects a session to asyncio: one connection and one timer.
-- `_cell` is the API, `Cell`: the client's lifecycle and the znode operations. `_blocking` wraps it for threads.
-
-Built on `Cell` are locks and elections (`_lock`), claims of scheduled job runs (`_claim`), rate limits (`_limit`) and
-iterators over a znode's changes (`_watch`). The other recipes are in `synod.recipes`.
-
-To understand a lock, read `_lock` and then `_lease`; `_hold` is what locks, claims and queue items have in common. The
-handling of rare races is kept apart, in `_orphans`, `_lock_blocks`, `_lock_owner`, `_self_deadlock`, `_with_block` and
-`_hold_reaper`.
+    recipes       queues, barriers, counters and caches, published as `synod.recipes`
+    blocking      `BlockingCell` and the other twins for sync code
+    _cell         `Cell`, which puts the layers below together
+    locks limits  locks, elections and claims; rate limits
+    fences        which locks a write depends on
+    znodes        transactions, watches, retries and cleanup
+    connection    sockets, clocks, credentials and the lease
+    protocol      the session's state machine, without I/O
 
 Every export is public API, and is in the manual. Share a new helper with other packages through `_internal` instead.
 """
@@ -44,21 +42,21 @@ from synod.wire import (
     WatcherEvent,
 )
 
-from ._blocking import BlockingCell
-from ._blocking_claim import BlockingClaim
-from ._blocking_lock import BlockingElection, BlockingLock
 from ._cell import Cell, SessionInfo, connect
-from ._claim import Claim
-from ._clock import boot_clock
-from ._environment import WrongEnvironment
 from ._errors import Unavailable
-from ._lease import Lease
-from ._limit import Limit
-from ._limit_blocking import BlockingLimit
-from ._lock import Election, Lock
-from ._process_cell import forget_in_process_cell, process_cell
-from ._transaction import Transaction
-from ._watch import Change
+from .blocking._cell import BlockingCell
+from .blocking._claim import BlockingClaim
+from .blocking._limit import BlockingLimit
+from .blocking._lock import BlockingElection, BlockingLock
+from .blocking._process_cell import forget_in_process_cell, process_cell
+from .connection._clock import boot_clock
+from .connection._lease import Lease
+from .limits._limit import Limit
+from .locks._claim import Claim
+from .locks._lock import Election, Lock
+from .znodes._environment import WrongEnvironment
+from .znodes._transaction import Transaction
+from .znodes._watch import Change
 
 __all__ = [
     "ACL",

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 
 from synod.base import BadArguments, UserError
 
-from ._error_messages import READ_ONLY_CURE
+from .protocol._error_messages import READ_ONLY_CURE
 
 if TYPE_CHECKING:
-    from ._blocking import BlockingCell
     from ._cell import Cell
+    from .blocking._cell import BlockingCell
 
 
 def whole_number(value: object, what: str) -> int:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from ._fences import call_unfenced
+from .fences._fences import call_unfenced
 
 
 class Callbacks:

@@ -11,7 +11,7 @@ from _waiting import PATIENCE_S, wait_until
 from client.client_systems import wait_for_children
 from client.recipes.recipes_world import in_calm_world
 from synod.client import ACL, PERM_DELETE, Unavailable
-from synod.client._session import Session
+from synod.client.protocol._session import Session
 from synod.recipes import Counter, DoubleBarrier, Semaphore
 
 CALLERS = 60

@@ -23,7 +23,7 @@ from synod.base import (
     SystemFailure,
 )
 from synod.client import CREATOR_ACL, Unavailable, connect
-from synod.client._waiting import wait_changed
+from synod.client.znodes._waiting import wait_changed
 from synod.core.tree import _watches
 from synod.recipes import Barrier, Cache, DoubleBarrier, Election, Queue, RWLock, Semaphore
 

@@ -9,8 +9,8 @@ import pytest
 
 import synod
 from _waiting import wait_for, wait_until
-from synod.client._fenced_writes import with_checks
 from synod.client._internal import BlockFence
+from synod.client.fences._fenced_writes import with_checks
 from synod.wire import SetData
 
 
@@ -56,7 +56,7 @@ async def test_a_canceled_block_writes_nothing_in_finally(client, hosts, root, w
 @pytest.mark.parametrize("write", WRITES)
 async def test_the_cell_refuses_a_write_whose_lock_was_just_broken(client, local_hosts, root, write, monkeypatch):
     """The holder has not noticed the loss, as after a short pause."""
-    monkeypatch.setattr("synod.client._hold.WATCH_AFTER_S", 3600)
+    monkeypatch.setattr("synod.client.locks._hold.WATCH_AFTER_S", 3600)
     cell, operator = await client(local_hosts), await client(local_hosts)
     await cell.create(f"{root}/tree/data", b"1", makepath=True)
     async with cell.lock(f"{root}/lock") as lock:

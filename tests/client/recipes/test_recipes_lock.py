@@ -36,7 +36,7 @@ from synod.client import (
     _directory,
     connect,
 )
-from synod.client._directory import NUMBER_RENEW
+from synod.client.znodes._directory import NUMBER_RENEW
 from synod.recipes import DoubleBarrier, Election, Lock, Queue, ReadLock, RWLock, Semaphore, WriteLock
 
 TIMEOUT_MS = 8_000

@@ -11,7 +11,7 @@ import pytest
 import synod
 from _waiting import wait_for
 from synod.base import LocalProtocolError
-from synod.client import _lock
+from synod.client.locks import _lock
 
 
 def is_collected(reference):

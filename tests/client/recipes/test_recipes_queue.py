@@ -22,8 +22,9 @@ from synod.base import (
     QuotaExceeded,
     SessionExpired,
 )
-from synod.client import Unavailable, _session, connect
-from synod.client._directory import NUMBER_RENEW
+from synod.client import Unavailable, connect
+from synod.client.protocol import _session
+from synod.client.znodes._directory import NUMBER_RENEW
 from synod.recipes import Queue
 
 

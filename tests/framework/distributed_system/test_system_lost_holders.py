@@ -390,7 +390,7 @@ def test_a_lost_lock_of_a_generator_that_is_never_released_stops_its_system_only
     operator.delete(lock.fence())
     wait_for(lambda: not lock.is_valid)
     assert is_refused(system.write, "result", 1)
-    monkeypatch.setattr("synod.client._fences._UNRELEASED_S_MAX", 0)
+    monkeypatch.setattr("synod.client.fences._fences._UNRELEASED_S_MAX", 0)
     system.write("later", 1)
 
 

@@ -14,7 +14,7 @@ from _waiting import PATIENCE_S, wait_until
 from client.client_systems import Relay
 from framework.distributed_system.system_twins import NODES
 from synod.base import QuotaExceeded
-from synod.client._watches import WatchTable
+from synod.client.protocol._watches import WatchTable
 from synod.framework.state.changes import _feed, _feed_marks, _key_tree, _watchers
 
 ROOMS = [f"room{number}/" for number in range(80)]

@@ -15,7 +15,7 @@ from _cells import PATIENCE_S, clean_environment, wait_for
 from _docs import example, page
 from synod import DistributedSystem
 from synod.base import DataDirError
-from synod.client import _outage
+from synod.client.connection import _outage
 from synod.testing import CellFixture
 
 WARNING = "another process on this machine also runs"

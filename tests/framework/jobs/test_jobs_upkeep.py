@@ -10,8 +10,8 @@ import pytest
 
 import synod
 from client.client_systems import wait_until
-from synod.client import _sweep
 from synod.client._internal import clock_here
+from synod.client.locks import _sweep
 from synod.formats.jobs import JobRecord
 from synod.framework.jobs import _once, cron_schedule, parse_schedule
 

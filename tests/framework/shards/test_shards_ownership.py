@@ -11,7 +11,7 @@ from ownership_world import held, variant, world_of
 from _background_faults import fail_once
 from client.recipes.recipes_world import in_calm_world
 from synod.client import Cell
-from synod.client._clock import clock_here
+from synod.client.connection._clock import clock_here
 from synod.formats.services import Instance
 from synod.framework.directory import KeyRules
 from synod.framework.shards import Elsewhere, KeyBusy, Ownership, RunCancelled

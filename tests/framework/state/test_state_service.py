@@ -150,7 +150,7 @@ def test_a_stream_is_saved_at_its_end_and_applied_once(client):
 
 WITHOUT_LIFESPAN = """
 from starlette.testclient import TestClient
-from synod.client import _in_process
+from synod.client.connection import _in_process
 from framework.state.fastapi_shop import shop
 
 client = TestClient(shop())

@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 import synod
 from _waiting import wait_until
 from synod.admin.findings import Finding, english
-from synod.client import _background
+from synod.client.znodes import _background
 from synod.formats.services import Instance
 from synod.framework.state.cell import CellStore, Quotas
 from synod.server.http import _admin

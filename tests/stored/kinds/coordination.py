@@ -1,6 +1,7 @@
 """What jobs, settings and rate limits keep in the cell."""
 
 import asyncio
+import inspect
 import json
 from dataclasses import dataclass, field
 
@@ -120,11 +121,10 @@ class Limit(Kind):
         assert await self.take_two(sample) == [True, True]
 
     async def check(self, sample):
-        from synod.client._limit_ledger import Ledger
-
+        limits = inspect.getmodule(synod.Limit)  # its path differs between releases
         async with synod.connect(sample.cell) as cell:
             data, _ = await cell.get(LIMIT)
         stored = json.loads(data)
         assert ("terms" in stored, "lending" in stored) == (sample.is_since("0.3.0"), sample.is_since("0.11.0"))
-        assert part_of(json.loads(Ledger.decode(data).encode()), stored) == stored
+        assert part_of(json.loads(limits.Ledger.decode(data).encode()), stored) == stored
         assert await self.take_two(sample) == [True, False]

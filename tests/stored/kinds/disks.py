@@ -1,5 +1,6 @@
 """Data directories of cells with several replicas: which disks may vote, and which part of a log may be used."""
 
+import inspect
 import json
 import re
 import shutil
@@ -38,13 +39,14 @@ def check_znodes(sample, name, host):
 
 def check_agreed_time(hosts):
     """The replicas agree on the time, also after a release without peer protocol 2, and correct a client's clock."""
-    from synod.client import BlockingCell, _agreed_time
+    from synod.client import BlockingCell
+    from synod.client._internal import agreed_time
 
     def an_hour_ahead_ms():
         return int(1000 * (time.time() + 3600))
 
-    with mock.patch.object(_agreed_time, "_machine_ms", an_hour_ahead_ms), BlockingCell(hosts):
-        wait_for(lambda: abs(_agreed_time.agreed_time.wall_ms() / 1000 - time.time()) < 60, "the agreed time")
+    with mock.patch.object(inspect.getmodule(agreed_time), "_machine_ms", an_hour_ahead_ms), BlockingCell(hosts):
+        wait_for(lambda: abs(agreed_time.wall_ms() / 1000 - time.time()) < 60, "the agreed time")
 
 
 def check_refused(cell, number):

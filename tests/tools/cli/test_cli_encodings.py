@@ -15,7 +15,7 @@ from _chains import OWN, ROOT
 from synod.base import SynodError, format_toml
 from synod.certs import Bundle, Secret, certificates_in, private_key_in, read_pem
 from synod.certs._secret import secrets_in
-from synod.client._credentials import find_credentials
+from synod.client.connection._credentials import find_credentials
 from synod.framework.settings import parse_file
 from synod.framework.state.admin import parse_lines
 from synod.machine._site_file import SiteFile

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from synod.client._credentials import CONFIG
+from synod.client.connection._credentials import CONFIG
 from synod.tools.cli._up import _announce
 
 

@@ -1,6 +1,6 @@
 """Coordination recipes built on the client: shared locks, barriers, queues, counters, caches and fencing guards.
 
-`Lock` and `Election` are defined in `client/_lock`, because the client creates them itself; read that module first. All
+`Lock` and `Election` are defined in `client/locks/_lock`, because the client creates them itself; read that module first. All
 recipes use ordinary znodes, and also work with Apache ZooKeeper. Lock, RWLock, Barrier, DoubleBarrier, Queue (kazoo's
 LockingQueue) and Counter use kazoo's znode layout. Applications import this package as `synod.recipes`.
 

@@ -5,7 +5,7 @@ record stores the last claimed tick, and `begin` decides whether another tick ca
 record exists while the job is running. So a record in the state `running` without that znode means that the process
 died, and the run was interrupted.
 
-Start with `JobRecord.begin`. `client/_claim` writes the records.
+Start with `JobRecord.begin`. `client/locks/_claim` writes the records.
 """
 
 from __future__ import annotations

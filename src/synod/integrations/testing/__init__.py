@@ -103,7 +103,7 @@ def _local_cell_forgotten() -> Iterator[None]:
 
 
 def _is_local_cell_running() -> bool:
-    module = sys.modules.get("synod.client._in_process")  # not imported here: most tests do not use it
+    module = sys.modules.get("synod.client.connection._in_process")  # not imported here: most tests do not use it
     return module is not None and module.is_running()
 
 

@@ -1,6 +1,6 @@
 """Admits a connection to a node inside a program only if it begins with the node's token.
 
-Only the clients of this process know the token: see `synod.client._port_tokens`.
+Only the clients of this process know the token: see `synod.client.connection._port_tokens`.
 """
 
 from __future__ import annotations

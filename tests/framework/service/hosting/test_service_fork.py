@@ -176,7 +176,7 @@ def test_a_child_becomes_a_worker_when_it_calls_serve_forever(local_hosts, uniqu
 def test_systems_without_a_cell(local_hosts, unique):
     """The cell in the process belongs to the parent, so a child starts its own."""
     script = """
-        from synod.client import _in_process
+        from synod.client.connection import _in_process
         system = DistributedSystem([len], "local")
 
         def child():

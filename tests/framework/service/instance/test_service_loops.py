@@ -14,7 +14,7 @@ import synod
 from _background_faults import break_all_loops, fail_once, running_loops
 from _waiting import wait_until
 from framework.state.state_databases import server, url
-from synod.client import _background
+from synod.client.znodes import _background
 from synod.framework.jobs import _scheduler
 from synod.framework.service.instance._editor import Editor
 from synod.framework.service.instance._instance_tables import InstanceTables

@@ -16,7 +16,7 @@ from client.client_systems import unique_root, wait_until
 from framework.state.changes.changes_world import STORES, shop, step, store, time_out
 from framework.state.postgres.state_pgbouncer import pgbouncer
 from framework.state.state_databases import server, sql, url
-from synod.client._watches import WatchTable
+from synod.client.protocol._watches import WatchTable
 from synod.formats.state import CELL, POSTGRESQL, Layout
 from synod.framework.service.instance import LocalInstance
 from synod.framework.state.admin import StateAdmin

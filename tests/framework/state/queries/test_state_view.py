@@ -427,8 +427,8 @@ async def test_a_query_does_not_wait_forever_for_a_copy_that_is_loading(monkeypa
 
 @pytest.mark.fails_in_background
 async def test_a_copy_that_fails_costs_no_write_and_is_rebuilt(monkeypatch, background_failures):
-    monkeypatch.setattr("synod.client._background.PAUSE_S_MIN", 0.05)
-    monkeypatch.setattr("synod.client._background.PAUSE_S_MAX", 0.05)
+    monkeypatch.setattr("synod.client.znodes._background.PAUSE_S_MIN", 0.05)
+    monkeypatch.setattr("synod.client.znodes._background.PAUSE_S_MAX", 0.05)
     shop = Shop()
     async with serving(shop.app) as client:
         await shop.put("a", {"stock": 1})
