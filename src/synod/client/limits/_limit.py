@@ -133,7 +133,10 @@ class Limit:
 
     The processes may use less than the limit. A killed process keeps its share for ten seconds, while a process that
     closes its client releases its share immediately. Above the rate, calls with `timeout=0` use less of the limit than
-    calls that wait.
+    calls that wait. Calls that come within a tenth of the rate can make the processes fall back on their own shares, until
+    the calls have been below the rate for some seconds. Each process also keeps some permits for itself, so calls can be
+    refused in a burst that nearly empties the limit. Only one process at a time can fetch permits, so raise the burst if
+    dozens of processes share the limit, or if a round trip to the cell takes tens of milliseconds.
 
     Make the burst at least a quarter of the rate, and large enough for three calls per process. With less than one call
     each, processes that exceed the rate take turns call by call, use less of the limit, and get unequal shares. An

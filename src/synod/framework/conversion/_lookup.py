@@ -19,6 +19,13 @@ class Lookup(enum.Enum):
     A validator that turns "UK" into "GB" accepts another spelling, so `get("UK")` should find "GB". A validator that turns
     every unknown language into "en" has a fallback, so `delete("fr")` must not find "en". Their code can be the same.
 
+    Without a declaration, synod tries the validator on clearly different values. If those give the same result as your value,
+    synod takes the result for a fallback, and looks up your value unchanged. It also looks up your value unchanged if the
+    validator would change its own result again, as a hash does. If the different values do not decide, it raises `BadQuery`.
+
+    A lookup never runs a validator of the whole model, `__post_init__`, or a validator that reads other fields. If a validator
+    rejects your value, or turns it into `None` or empty text, the lookup uses the value as it is.
+
     Example:
         ```python
         class Shop(BaseModel):

@@ -98,6 +98,23 @@ class TransactionFunction(Protocol[P, R_co]):
         yours. Before a restart, its assignments to records and other models are undone. That applies to the first 10,000 such
         objects in the arguments. Objects of other classes, such as a queue, are not looked into.
 
+        Other code may use an argument during the call, and synod cannot always tell who has changed it:
+
+        - In a record, synod recognizes the fields that other tasks, requests and transactions assign. An assignment by a
+          thread of your own counts as the function's, and is undone before a restart. So does any change inside a list or a
+          dict of a record that the function has passed to `add` or `put`.
+        - In any other dataclass or model, a thread of your own counts as other code, whose assignments are not undone. Other
+          code that reads such an object sees the function's assignments being undone.
+        - If the function and other code change the same key of a dict, or take items from the same list, the function runs
+          again with the new contents.
+        - Once an object has been an argument, its class reports assignments to synod, which takes about a microsecond each.
+
+        If you pass just a part of a loaded record, or pass it inside an object of an ordinary class, a change to it counts as
+        a change outside a transaction. A joined call checks only the records that it gets directly.
+
+        If a joined call fails after concurrent code has used a table or assigned a field, the whole transaction fails. If that
+        code has only changed a list, dict or set in a record, its change is undone too.
+
         Raises:
             UserError: Nothing was saved, because the function changed a record that was loaded before the transaction. Or a
                 conflict requires a restart, and the function gets an iterator or a file, or an argument has a change that cannot be undone.
