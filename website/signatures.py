@@ -25,10 +25,13 @@ DECORATORS = ("asynccontextmanager", "contextmanager", "classmethod", "staticmet
 def page(name: str) -> str:
     """Return one API page."""
     blocks = [f"# {api.PAGES[name]['title']}", api.PAGES[name]["introduction"]]
+    earlier: dict[str, str] = {}
     for title, names in api.sections(name).items():
         blocks.append(title and f"## {title}")
         for path, members in names.items():
-            blocks += _entry(path, members, "###" if title else "##")
+            plain_name = path.rpartition(".")[2].removeprefix("Blocking").removeprefix("Async")
+            blocks += _entry(path, members, "###" if title else "##", twin=earlier.get(plain_name))
+            earlier.setdefault(plain_name, path)
     return document(blocks)
 
 
@@ -38,23 +41,41 @@ def _package() -> griffe.Module:
     return griffe.load("synod", search_paths=[SOURCE], allow_inspection=False, docstring_parser="google")
 
 
-def _entry(path: str, members: list[str], heading: str) -> Iterator[str]:
+def _find(path: str) -> griffe.Object:
     found = _package()[path.removeprefix("synod.")]
-    found = found.final_target if found.is_alias else found
+    return found.final_target if found.is_alias else found
+
+
+def _entry(path: str, members: list[str], heading: str, *, twin: str | None) -> Iterator[str]:
+    """Yield the blocks of one name. `twin` is an earlier class of the page, of which it is the sync or async form."""
+    found = _find(path)
     source = found.filepath.relative_to(SOURCE.parent).as_posix()
     yield f"{heading} `{path}`"
     yield _python(_declaration(found, path.rpartition(".")[2], constructor=path not in api.WITHOUT_CONSTRUCTOR))
     yield f"{_summary(found)} [Source](../../../{source})".lstrip()
     if path in api.WITH_ARGUMENTS:
         yield _arguments(found)
-    attributes = _described(found, griffe.DocstringSectionKind.attributes)
+    summaries = _summaries(found, members)
+    twin_summaries = _summaries(_find(twin), api.members()[twin]) if twin else {}
+    alike = [name for name in members if summaries[name] == twin_summaries.get(name)]
+    if alike:
+        yield f"These members work like those of `{twin}`:"
+        yield _python("\n".join(_declaration(found.all_members[name], name) or name for name in alike))
     for name in members:
+        if name in alike:
+            continue
         member = found.all_members[name]
         yield f"{heading}# `{found.name}.{name}`"
         yield _python(_declaration(member, name))
-        yield _summary(member) or prose(attributes.get(name, ""))
+        yield summaries[name]
         if path in api.WITH_ARGUMENTS:
             yield _arguments(member)
+
+
+def _summaries(owner: griffe.Object, members: list[str]) -> dict[str, str]:
+    """The summary of each member, from its own docstring or from that of its class."""
+    attributes = _described(owner, griffe.DocstringSectionKind.attributes)
+    return {name: _summary(owner.all_members[name]) or prose(attributes.get(name, "")) for name in members}
 
 
 def _python(code: str) -> str:

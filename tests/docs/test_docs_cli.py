@@ -37,22 +37,26 @@ def test_the_example_of_create_works_in_a_new_cell(hosts: str) -> None:
 
 def test_the_list_of_commands_is_that_of_the_code() -> None:
     """Every command, argument, option and default, as `--help` explains it."""
-    shared_table, *parts = commands().split("### `synod ")
+    shared_list, *parts = commands().split("### `synod ")
     sections = dict(part.split("`", 1) for part in parts)
     assert {path.split()[0] for path in sections} == set(app.commands) - {"instance"}
     for path, command in COMMANDS.items():
         names = {name for p in command.params if isinstance(p, click.Option) and not p.hidden for name in p.opts}
-        listed = " ".join(re.findall(r"^\| `(.*?)`", sections[path], flags=re.MULTILINE))
+        listed = " ".join(re.findall(r"^- `(.*?)`", sections[path], flags=re.MULTILINE))
+        for earlier, repeated in re.findall(r"^\[As for `(.*?)`\].*?: (.*)", sections[path], flags=re.MULTILINE):
+            for typed in re.findall(r"`(.*?)`", repeated):
+                assert f"\n- `{typed}`: " in sections[earlier], path
+                listed += f" {typed}"
         shared = "".join(re.findall(r"^\[Shared options\].*?: (.*)", sections[path], flags=re.MULTILINE))
         assert names <= set(re.findall(r"-[\w-]+", f"{listed} {shared}")), path
         for name in re.findall(r"--\w+", shared):
-            assert f"| `{name}" in shared_table, path
+            assert f"- `{name}" in shared_list, path
 
 
 def test_the_reference_says_that_run_makes_a_cell_of_its_own() -> None:
     """Other commands fall back to the cell of `synod up`. `synod run` does not, so its `--cell` is not the shared one."""
     section = commands().partition("### `synod run`")[2].partition("###")[0]
-    assert re.search(r"^\| `--cell HOSTS` \| .* a private cell ", section, flags=re.MULTILINE)
+    assert re.search(r"^- `--cell HOSTS`: .* a private cell ", section, flags=re.MULTILINE)
 
 
 def test_the_reference_leaves_out_hidden_commands() -> None:
