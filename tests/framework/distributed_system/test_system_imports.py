@@ -44,7 +44,7 @@ with synod.DistributedSystem(["node1"], handler=lambda request, system: request.
     assert system.process_request(synod.Request("write", "a", 1)).value == 2
 """
 
-OF_SERVICES = ("synod.framework.service", "synod.framework.tables", "synod.framework.keys")
+OF_SERVICES = ("synod.framework.service", "synod.framework.tables", "synod.framework.keys", "synod.framework.shards")
 
 
 def output_of(program):
@@ -60,6 +60,20 @@ def test_a_system_loads_nothing_of_services(program):
     loaded = output_of(f"{program}\nprint(*(module.__name__ for module in sys.modules.values()))").split()
     assert "synod.framework.distributed_system" in loaded
     assert [name for name in loaded if name.startswith(OF_SERVICES)] == []
+
+
+def test_a_handler_imports_nothing_of_the_framework_for_its_fencing_token():
+    """The handler holds its key, so other requests would wait for the imports."""
+    program = """
+def handle(request, system):
+    before = set(sys.modules)
+    assert synod.service.fencing_token() and synod.service.NodeLost
+    return sorted(set(sys.modules) - before)
+
+with synod.DistributedSystem(["node1"], handler=handle) as system:
+    print(*system.process_request(synod.Request("write", "a")).value)
+"""
+    assert output_of(program).split() == ["synod.service"]
 
 
 @pytest.mark.parametrize(("name", "logger"), [("DistributedSystem", "synod.state"), ("fenced", "synod.stores")])

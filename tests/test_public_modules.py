@@ -1,0 +1,31 @@
+"""The public modules that import their packages on first use have the same names for programs and for type checkers."""
+
+import ast
+import importlib
+import inspect
+
+import pytest
+
+import synod.service
+
+
+def imports_for_type_checkers(module):
+    """Return the package of each name that a module imports under `if TYPE_CHECKING`."""
+    block = next(node for node in ast.parse(inspect.getsource(module)).body if isinstance(node, ast.If))
+    return {alias.name: statement.module for statement in block.body for alias in statement.names}
+
+
+@pytest.mark.parametrize("module", [synod, synod.service], ids=["synod", "service"])
+def test_a_star_import_gives_what_a_type_checker_sees(module):
+    imported = {}
+    exec(f"from {module.__name__} import *", imported)
+    declared = imports_for_type_checkers(module)
+    for name in module.__all__:
+        assert imported[name] is getattr(importlib.import_module(declared[name]), name), name
+
+
+def test_synod_service_has_the_names_of_its_packages_and_no_others():
+    for package in ("service", "distributed_system"):
+        assert set(importlib.import_module(f"synod.framework.{package}").__all__) <= set(synod.service.__all__)
+    assert set(synod.service.__all__) <= set(dir(synod.service))
+    assert not hasattr(synod.service, "Ownership")
