@@ -52,6 +52,16 @@ class SessionStore(SessionBase):
     Its record is deleted when the session expires, so `clearsessions` has nothing to do. The table has only a hash of
     the session key. A method that needs the table raises `ImproperlyConfigured` if no `synod.Service` wraps the project.
 
+    Requests may use one session concurrently:
+
+    - If another request only renews the expiry, as with `SESSION_SAVE_EVERY_REQUEST`, no view runs again.
+    - If another request changes the session first, a write request that has used a table or a transaction function runs again.
+      Any other request runs once, and saves only the members that it has changed.
+    - If a logout overtakes a request, the session stays deleted. A write request that has used a table runs again without it.
+      Any other request that saves it gets 400.
+    - If two write requests call `cycle_key`, as in a double login, both succeed. The later request gets a new session with only
+      its own changes. As in Django's own engines, so does such a request that a logout has overtaken.
+
     Example:
         ```python
         # settings.py

@@ -143,6 +143,9 @@ class Limit:
     infrequent call with a short timeout may then be rejected every time. This applies only while the processes keep
     shares, so it does not affect slow per-user limits.
 
+    The cleanup of Apache ZooKeeper can delete a limit that is used again just after its znode has expired. The limit then starts
+    full: it allows one extra `burst`, and forgets a pause. For up to 9 s, processes may also use their old shares on top of the rate.
+
     A process that freezes after `take` sends its request late, so the API may see more requests in one second than the
     limit allows.
 
