@@ -84,8 +84,12 @@ def test_an_action_whose_response_is_lost_is_not_repeated(tmp_path, monkeypatch)
         gate = Gate(proxy.forward, chroot="")
         async with contextlib.aclosing(proxy), client_of(gate) as client:
             root = (await client.get(gate.login_path)).headers["location"]
-            assert "may have taken effect" in (await client.post(f"{root}operator/job", json={})).text
-            assert "No replica responds" in (await client.get(f"{root}page/now")).text
+            lost = (await client.post(f"{root}operator/job", json={})).json()
+            assert "may have taken effect" in lost["error"]
+            assert "is_unsent" not in lost
+            unanswered = (await client.get(f"{root}page/now")).json()
+            assert "No replica responds" in unanswered["error"]
+            assert unanswered["is_unsent"]
 
     monkeypatch.setattr(httpx2.AsyncHTTPTransport, "handle_async_request", lose)
     with RealCell(tmp_path, settings=STEADY) as cell:

@@ -1,5 +1,6 @@
 /* Requests to the replica. */
 import { setClock } from "./format.js";
+import { t } from "./language.js";
 
 // Includes a proxy's path prefix. It leaves out a name and token in the page's URL, which `fetch` would reject.
 const ROOT = location.origin + location.pathname;
@@ -33,14 +34,37 @@ export const fetched = async (name, query = "") => {
   return found;
 };
 
+const ACTION_MS = 75_000; // longer than `synod dashboard` waits for an action, so that its explanation arrives first
+export class OutcomeUnknown extends Error {} // the action may have taken effect
+
+const parsed = (text) => {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
+};
+
+/** Request an action, and return its result. Throws `Refused` if nothing was changed, and else `OutcomeUnknown`. */
 export const operate = async (action, body) => {
-  const answer = await fetch(ROOT + "operator/" + action, {
-    method: "POST",
-    headers: { "Content-Type": "application/json" },
-    body: JSON.stringify(body),
-  });
-  actions++;
-  const said = await answer.json().catch(() => ({ error: answer.statusText }));
-  if (!answer.ok) throw new Error(said.error);
-  return said;
+  let response, text;
+  try {
+    response = await fetch(ROOT + "operator/" + action, {
+      method: "POST",
+      headers: { "Content-Type": "application/json" },
+      body: JSON.stringify(body),
+      signal: AbortSignal.timeout(ACTION_MS),
+    });
+    text = await response.text();
+  } catch {
+    throw new OutcomeUnknown(t("No response arrived from the replica."));
+  } finally {
+    actions++;
+  }
+  const result = parsed(text);
+  if (response.ok && result) return result;
+  const isPlainText = response.headers.get("Content-Type")?.startsWith("text/plain"); // not a proxy's HTML page
+  const reason = result?.error ?? (isPlainText ? text.slice(0, 500) : `HTTP ${response.status} ${response.statusText}`);
+  const isRefused = (response.status >= 400 && response.status < 500) || result?.is_unsent;
+  throw isRefused ? new Refused(reason) : new OutcomeUnknown(reason);
 };

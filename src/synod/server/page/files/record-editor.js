@@ -1,5 +1,5 @@
 /* The dialog that edits or deletes one record. Its JSON stays text all the way, because JavaScript would round numbers. */
-import { fetched, operate } from "./api.js";
+import { OutcomeUnknown, fetched, operate } from "./api.js";
 import { ask } from "./dialog.js";
 import { code, h } from "./dom.js";
 import { pretty } from "./format.js";
@@ -12,8 +12,17 @@ export const textOf = (record) => pretty({ value: record.value, hex: record.valu
 export const isEditable = (record) =>
   Boolean(record.digest) && new Blob([JSON.stringify(textOf(record))]).size < REQUEST_BYTES_MAX;
 
-const newerValue = (record) => [
-  h("p.small.look", {}, t(record ? "The record has changed since you opened it. It now holds:" : "The record has been deleted since you opened it.")),
+/** Whether a record has this JSON text, apart from white space. Null stands for no record. */
+const holds = (record, state) => (record && textOf(record)) === (state && textOf({ value: state }));
+
+const whatHappened = (record, mayBeOwn) => {
+  if (!record) return t("The record has been deleted since you opened it.");
+  if (mayBeOwn) return t("The record has changed, possibly by your own request. It now holds:");
+  return t("The record has changed since you opened it. It now holds:");
+};
+
+const newerValue = (record, mayBeOwn) => [
+  h("p.small.look", {}, whatHappened(record, mayBeOwn)),
   record ? h("pre", { tabindex: "0" }, textOf(record)) : "",
   h("label.check.small", {}, h("input", { type: "checkbox", required: true }), t("Apply my change anyway")),
 ];
@@ -21,21 +30,26 @@ const newerValue = (record) => [
 /** `done` gets what to tell the operator afterwards. */
 export const editRecord = (path, record, isDeletion, done) => {
   const { key } = record;
-  let seen = record.digest;
+  let seen = record.digest,
+    mayBeOwn = false; // whether a request of this dialog may have changed the record
   const newer = h(".newer", { hidden: true });
   const rows = Math.min(16, textOf(record).split("\n").length + 1);
   const text = h("textarea.code", { rows, spellcheck: "false" }, textOf(record));
   const run = async (why) => {
+    const state = isDeletion ? null : text.value;
+    const succeed = (warning) => done([t(isDeletion ? "{0} was deleted." : "{0} was saved.", code(key)), " ", warning]);
     try {
-      const { warning } = await operate("record", { path, key, seen, state: isDeletion ? null : text.value, why });
-      done([t(isDeletion ? "{0} was deleted." : "{0} was saved.", code(key)), " ", warning]);
+      succeed((await operate("record", { path, key, seen, state, why })).warning);
     } catch (failed) {
+      mayBeOwn ||= failed instanceof OutcomeUnknown;
       // Whatever has failed, a newer value may be replaced only after the operator has seen it, and has agreed.
       const { found } = await fetched("state", "?" + new URLSearchParams({ path, key })).catch(() => ({}));
       const latest = found && (found.digest ?? ""); // null if it was deleted; no state has an empty digest
       if (latest !== undefined && latest !== seen) {
+        // This can follow a refusal too: a browser repeats a request whose connection breaks, and the repetition conflicts.
+        if (holds(found, state)) return succeed("");
         seen = latest;
-        newer.replaceChildren(...newerValue(found));
+        newer.replaceChildren(...newerValue(found, mayBeOwn));
         newer.hidden = false;
       }
       throw failed;

@@ -89,7 +89,8 @@ class Proxy:
                 if response.headers.get("x-readable") == "false" or path == "/operator/transfer-leader":
                     self._start_search()
                 return response
-        return _error(502, f"No replica responds (tried {', '.join(tried)}). Nothing was changed. Run `synod doctor`.")
+        reason = f"No replica responds (tried {', '.join(tried)}). Nothing was changed. Run `synod doctor`."
+        return JSONResponse({"error": reason, "is_unsent": True}, 502)  # else the page takes 502 for an unknown outcome
 
     async def _send(self, address: str, request: Request, path: str, body: bytes) -> Response:
         response = await self._http.request(

@@ -1,0 +1,179 @@
+"""The dashboard in a real browser tells the truth about a change or a search that is slow, lost, rejected or empty.
+
+All tests share one cell with one service. Each changes its own record.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass
+from types import SimpleNamespace
+
+import pytest
+from fastapi import FastAPI
+from pydantic import BaseModel
+from starlette.testclient import TestClient
+
+import synod
+from _cells import STEADY, RealCell
+from synod.formats.state import Layout
+
+pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]
+
+SETTINGS = "/settings/bank"
+BALANCES = {"ann": 100, "bob": 1500, "slow": 100, "lost": 100, "resent": 100, "converted": 100}
+
+
+class Account(BaseModel):
+    name: str
+    balance: int
+
+
+@dataclass(frozen=True)
+class Fees:
+    fee: int = 0
+    banner: str = ""
+
+
+@pytest.fixture(scope="module")
+def bank(tmp_path_factory):
+    """A cell with a running service that has a table and settings."""
+    with RealCell(tmp_path_factory.mktemp("bank"), settings=STEADY) as cell, synod.BlockingCell(cell.hosts) as client:
+        app = synod.Service("bank", FastAPI(), cell=cell.hosts)
+        accounts = app.table("/accounts/{name}", Account)
+        settings = synod.Settings(Fees, SETTINGS, cell=cell.hosts)
+
+        @app.transaction
+        async def open_accounts():
+            for name, balance in BALANCES.items():
+                await accounts.put(Account(name=name, balance=balance))
+
+        with TestClient(app) as http, http.portal.wrap_async_context_manager(settings):
+            http.portal.call(open_accounts)
+            yield SimpleNamespace(
+                url=f"http://127.0.0.1:{cell.http_ports[0]}/",
+                client=client,
+                publish=lambda **values: http.portal.call(settings.editor.change, values),
+            )
+
+
+@pytest.fixture
+def open_tab(bank, module_browser):
+    """Return a function that opens the dashboard. The browser logs the requests that these tests make fail."""
+    yield lambda address: module_browser(bank.url + address)
+    for context in module_browser.chromium.contexts:
+        context.close()
+    said, module_browser.said[:] = [*module_browser.said], []
+    assert [line for line in said if not line.startswith("Failed to load resource")] == []
+
+
+def balance_of(bank, name):
+    return json.loads(bank.client.get(Layout("bank").key_path(f"/accounts/{name}"))[0])["state"]["balance"]
+
+
+def edit_record(page, name, **fields):
+    """Open a record's editor and type new values. Return the dialog."""
+    page.get_by_role("button", name=f"/accounts/{name}").click()
+    page.locator(".found", has_text=name).locator("[data-key=edit]").click()
+    dialog = page.get_by_role("dialog")
+    text = dialog.locator("textarea")
+    text.fill(json.dumps(json.loads(text.input_value()) | fields))
+    return dialog
+
+
+def change_fee(page, value):
+    """Open the dialog of a setting and type a value. Return the dialog."""
+    page.locator(".row.setting", has_text="fee").get_by_role("button").click()
+    dialog = page.get_by_role("dialog")
+    dialog.locator("[name=value]").fill(value)
+    return dialog
+
+
+def lose_response(route):
+    """The replica gets the request, and the browser gets no response."""
+    route.fetch()
+    route.abort()
+
+
+def test_a_change_that_is_on_its_way_cannot_be_canceled(bank, open_tab):
+    page, held = open_tab("#state"), []
+    page.route("**/operator/record", lambda route: held.append(route))
+    dialog = edit_record(page, "slow", balance=7)
+    with page.expect_request("**/operator/record"):
+        dialog.get_by_role("button", name="Save").click()
+    assert dialog.get_by_role("button", name="Cancel").is_disabled()
+    for _ in range(3):  # a browser lets a page prevent only the first `cancel` event
+        page.keyboard.press("Escape")
+    assert dialog.is_visible()
+    held.pop().continue_()
+    page.get_by_text("/accounts/slow was saved.").wait_for()
+    assert balance_of(bank, "slow") == 7
+
+
+def test_a_validation_and_a_rejected_change_can_be_canceled(open_tab):
+    page = open_tab("#settings")
+    page.route("**/operator/settings", lambda route: None)
+    dialog = change_fee(page, "1")
+    dialog.get_by_role("button", name="Validate").click()
+    dialog.get_by_role("button", name="Cancel").click()
+    dialog.wait_for(state="detached")
+
+    page.get_by_role("link", name="Records").click()
+    edit_record(page, "ann", balance="much").get_by_role("button", name="Save").click()
+    dialog.get_by_role("alert").get_by_text("Nothing was changed").wait_for()
+    page.keyboard.press("Escape")
+    dialog.wait_for(state="detached")
+
+
+def test_a_lost_response_is_an_unknown_outcome(bank, open_tab):
+    """The instance converts the text to a number, so the page cannot recognize the operator's own value."""
+    page = open_tab("#state")
+    page.route("**/operator/record", lose_response)
+    dialog = edit_record(page, "lost", balance="8")
+    dialog.get_by_role("button", name="Save").click()
+    dialog.locator("pre").get_by_text('"balance": 8').wait_for()
+    dialog.get_by_role("alert").filter(has_text="The change may have been applied.").wait_for()
+    assert "possibly by your own request" in dialog.inner_text()
+    assert "Failed to fetch" not in dialog.inner_text()
+    assert balance_of(bank, "lost") == 8
+
+
+def test_a_record_that_holds_the_operators_value_counts_as_saved(bank, open_tab):
+    """A browser repeats a request whose connection breaks. The second request then conflicts with the first."""
+
+    def send_twice(route):
+        route.fetch()
+        route.continue_()
+
+    page = open_tab("#state")
+    for balance, failure in enumerate((lose_response, send_twice)):
+        page.route("**/operator/record", failure, times=1)
+        dialog = edit_record(page, "resent", balance=balance)
+        dialog.get_by_role("button", name="Save").click()
+        dialog.wait_for(state="detached")
+        page.get_by_text("/accounts/resent was saved.").wait_for()
+        page.locator(".found").wait_for(state="hidden")
+        assert balance_of(bank, "resent") == balance
+
+
+@pytest.mark.parametrize(
+    ("response", "expected"),
+    [
+        ({"status": 504, "body": "<h1>Gateway Time-out</h1>"}, "may have been applied"),
+        ({"status": 200, "body": '{"version'}, "may have been applied"),
+        ({"status": 503, "json": {"error": "the connection was lost"}}, "may have been applied"),
+        ({"status": 502, "json": {"error": "No replica responds", "is_unsent": True}}, "was not applied"),
+        (
+            {"status": 403, "content_type": "text/plain", "body": "This browser is not logged in."},
+            "was not applied.*not logged in",
+        ),
+    ],
+)
+def test_any_dialog_tells_an_unknown_outcome_from_a_rejection(open_tab, response, expected):
+    page = open_tab("#services")
+    page.route("**/operator/drain", lambda route: route.fulfill(**response))
+    page.get_by_role("button", name="Drain…").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("button", name="Drain").click()
+    dialog.get_by_role("alert").filter(has_text=re.compile(expected)).wait_for()
