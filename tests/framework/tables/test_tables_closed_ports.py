@@ -10,6 +10,7 @@ import synod
 from framework.service.shop_world import until
 from framework.tables import turns_world
 from framework.tables.turns_world import INSTANCES, simulate
+from synod.formats.services import shard_of
 from synod.formats.state import AttemptCounts
 from synod.framework.service.tasks import _outbox
 from synod.tools.sim._app_sockets import Socket
@@ -147,7 +148,7 @@ def test_tasks_that_0_7_0_has_stored_in_random_buckets_run_once_after_the_ports_
         connect = loop_class.create_connection
         close_ports(bank)
         with monkeypatch.context() as patch:
-            patch.setattr(_outbox, "is_creation_key", lambda _key: False)
+            patch.setattr(_outbox, "shard_of", lambda key, count: shard_of(f"/elsewhere{key}", count))
             await send_each(bank, names, lambda instance, name: instance.work.send(name, 12))
         await asyncio.sleep(45)
         assert len(starts(bank)) < len(names)

@@ -1,5 +1,6 @@
 """A task's stored calls, template and signature are those of 0.6.0, so that the calls that any release has stored run."""
 
+import json
 import re
 from decimal import Decimal
 
@@ -51,6 +52,7 @@ async def test_the_published_templates_and_signatures_name_the_id_of_a_call():
     async with app:
         await app.cell.sync()
         data, _ = await app.cell.get(Layout("shop").functions)
+        settings, _ = await app.cell.get("/shards/shop/settings")
     published = {
         name: (signature.key, " ".join(sorted(signature.accepts)), " ".join(sorted(signature.requires)))
         for name, signature in FunctionRecord.decode(data).signatures.items()
@@ -63,6 +65,4 @@ async def test_the_published_templates_and_signatures_name_the_id_of_a_call():
         ),
         "tidy": ("/.synod/new/{}", "7f60e94c", "91ab5f25 bdfba884"),
     }
-    assert (
-        app._keys.functions.functions["tidy"].template == "POST /.synod/functions/tidy/{_call} key=/.synod/new/{_call}"
-    )
+    assert "POST /.synod/functions/tidy/{_call} key=/.synod/new/{_call}" in json.loads(settings)["keys"]

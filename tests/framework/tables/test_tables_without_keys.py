@@ -16,13 +16,15 @@ from framework.state.state_world import once, problem, serving
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
 NO_KEY = (
-    "a route without a key or with @synod.creates() has no state, because no later request has its key. Change a "
-    "resource by awaiting a function with @app.writes(key=...), or with a request to its own path."
+    "a route without a key or with @synod.creates() has no state, because no later request has its key. Give the route "
+    "a key, as with key='/items/{id}'. Or change a resource by awaiting a function with @app.writes(key=...), or with a "
+    "request to its own path."
 )
 NO_STATE = (
     "this code has no state. Pass state=True to synod.Service or DistributedSystem, and call synod.state() in a route "
-    "that has a key (`synod routes` lists them). Elsewhere, read a key with `await app.state_of(key)`. In a test, call "
-    "the Service itself, with the synod_cell fixture and an ASGI test client: Django's test client bypasses it."
+    "that has a key, as with key='/items/{id}' (`synod routes` lists them). Elsewhere, read a key with `await "
+    "app.state_of(key)`. In a test, call the Service itself, with the synod_cell fixture and an ASGI test client: "
+    "Django's test client bypasses it."
 )
 
 

@@ -56,11 +56,11 @@ class InstanceMaker:
     @property
     def has_started(self) -> bool:
         """Whether the keys are final, so that it is too late for a declaration."""
-        return bool(self._keys.table.rules) and not self._are_keys_provisional
+        return self._keys.is_decided and not self._are_keys_provisional
 
     def revise_keys(self) -> None:
-        """Include a new declaration. Without rules, they are being decided, and that has imported the declaring module."""
-        if self._are_keys_provisional and self._keys.table.rules:
+        """Include a new declaration. Undecided keys may be being decided, which has imported the declaring module."""
+        if self._are_keys_provisional and self._keys.is_decided:
             self._keys.decide(again=True)
 
     def regular(self, calls: Calls, internal: App, *, is_standby: bool) -> InstanceSettings:
@@ -80,7 +80,7 @@ class InstanceMaker:
 
     def provisional(self, calls: Calls, internal: App) -> InstanceSettings:
         """Describe a client or a temporary owner. The lifespan may add routes afterward, and those need their keys too."""
-        self._are_keys_provisional |= not self._keys.table.rules
+        self._are_keys_provisional |= not self._keys.is_decided
         return self._make_with(calls, internal)
 
     def _refuse(self, doubts: list[str]) -> None:
@@ -89,13 +89,12 @@ class InstanceMaker:
 
     def _stores_responses(self) -> bool:
         """Whether any write with an `Idempotency-Key` may be sent again. `Instance.stores_responses` has the reasons."""
-        tables = {rule.route for rule in self._keys.table_rules}
-        rules = [rule for rule in self._keys.table.rules if rule.route not in tables]
+        rules = self._keys.table.rules
         if any(isinstance(rule.mark, Keyed) and rule.mark.busy == "share" for rule in rules):
             return False
-        if not self._is_fenced and any(rule.has_state for rule in rules):
+        if not self._is_fenced and any(rule.key for rule in rules):
             return False
-        return self._state.is_atomic or any(rule.key != SESSIONS_TEMPLATE for rule in self._keys.table_rules)
+        return self._state.is_atomic or any(table.template != SESSIONS_TEMPLATE for table in self._keys.table_keys)
 
     def _make_with(self, calls: Calls, internal: App) -> InstanceSettings:
         _adapt_frameworks(self._state)
@@ -106,11 +105,12 @@ class InstanceMaker:
             adapt("state")  # after the routes are read, which imports Django's views and their libraries
         return self._new_settings(
             service=self._service,
-            rules=table.published(),
+            rules=table.published(self._keys.functions.task_templates()),
             app=internal,
             state=self._state.options,
             views=self._state.specs,
             key_table=table,
+            task_key=self._keys.functions.task_key,
             deliver=partial(deliver, calls.serve),
             keys=lambda instance: load_keys().KeyedInstance(instance, self._state.specs),
             has_own_keys=self._keys.has_own_keys,

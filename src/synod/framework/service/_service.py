@@ -238,7 +238,7 @@ class Service:
         self._app = as_asgi(app or no_application, threads=wsgi_threads, max_body_bytes=max_body_bytes)
         self._attributes = AppAttributes(self._app)
         setattr(self, OWN_KEYS, True)
-        self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {}, concurrency)
+        self._keys = ServiceKeys(self._app, [key] if isinstance(key, str) else key, keys or {}, concurrency)
         self._state = ServiceState(state, state_ttl_s, atomic=atomic, is_pipelined=pipelined, is_strict=strict)
         self._tables: ServiceTables | None = None
         traffic = Traffic()
@@ -528,7 +528,7 @@ class Service:
         """Declare the table of Django's sessions if it is needed, and return it. Django may be set up or mounted late."""
         if self._sessions is not None or self._maker.has_started:
             return self._sessions
-        can_have_tables = self._tables is not None or not (self._state.is_pipelined or self._keys.table.rules)
+        can_have_tables = self._tables is not None or not (self._state.is_pipelined or self._keys.is_decided)
         if needs_session_table(self, self._app, is_loaded=is_loaded) and (can_have_tables or shows_django(self._app)):
             self.table(TEMPLATE, DjangoSession, ttl_s=DEFAULT_TTL_S)
             catalog = self._with_tables().catalog
@@ -539,7 +539,7 @@ class Service:
         if self._tables is None:
             if self._state.is_pipelined:
                 raise UserError("tables share their commits anyway, and do not work with pipelined=True. Remove it.")
-            if self._keys.table.rules:
+            if self._keys.is_decided:
                 raise UserError(f"the service {self.name} has already started without tables. Declare them first.")
             self._state.use_tables(lambda: self._with_tables().catalog.value_guards())
             self._websocket_start = WebSocketStart(self._lifecycle, has_state=True)
@@ -558,7 +558,7 @@ class Service:
                 keys that may belong to the same resource.
 
         Raises:
-            UserError: The service has no keys, or its keys contradict each other.
+            UserError: The service's keys contradict each other.
         """
         self._declare_sessions()
         rows, doubts = self._keys.report(has_state=self._state.has_state)

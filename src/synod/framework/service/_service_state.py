@@ -13,7 +13,6 @@ from synod.framework.state.queries import ViewSpec
 from ._django_sessions import TEMPLATE as SESSIONS_TEMPLATE
 from ._service_keys import RouteKey, ServiceKeys
 from .routes import Keyed
-from .tasks import TASK_KEY
 
 
 class ServiceState:
@@ -60,8 +59,8 @@ class ServiceState:
         Neither value can be the default. False keeps half of a failed transfer. True forbids a rolling deploy from False,
         and discards what a request saves on purpose before it fails, such as a count of failed logins.
         """
-        names = [name for name, function in keys.functions.functions.items() if function.keyed.key != TASK_KEY]
-        has_data = self._is_state_given or any(rule.key != SESSIONS_TEMPLATE for rule in keys.table_rules)
+        names = [function.name for function in keys.functions.keyed]
+        has_data = self._is_state_given or any(table.template != SESSIONS_TEMPLATE for table in keys.table_keys)
         if self._is_atomic_given or not (names and has_data):
             return None
         option = "atomic=True" if self._is_state_given else "state=True, atomic=True"

@@ -23,7 +23,7 @@ from ._service_keys import ServiceKeys
 from ._table_functions import add_senders, as_task, as_transaction, body_of
 from .adapters import BYPASSING, adapt, table_services
 from .instance import InstanceLifecycle, LocalInstance, ServiceAccess, test_fixtures
-from .routes import Keyed, KeyTable, RouteRule, routes_of, table_rule
+from .routes import Keyed, TableKey, routes_of
 from .tasks import TASK_KEY, CallLimits, RandomTargets, StoredFunction
 
 
@@ -57,18 +57,14 @@ class ServiceTables:
         self, template: str, model: type, *, index: Fields, unique: Fields, ttl_s: float | EllipsisType | None
     ) -> Schema:
         """Declare a table, or raise `UserError`."""
-        spelled: dict[KeyTable, RouteRule] = {}
 
         def spell(texts: dict[str, str]) -> str:
-            if (table := self._keys.decide()) not in spelled:  # deciding the keys may replace a rule
-                spelled.clear()
-                spelled[table] = next(each for each in table.rules if each.route is rule.route)
-            return table.key_of(spelled[table], texts)
+            return self._keys.decide().key_of(template, texts)
 
         schema = Schema(template, model, index=index, unique=unique, ttl_s=ttl_s, spell=spell)
-        rule = table_rule(template, {field.name: field.key_type for field in schema.ids if field.key_type})
         self.catalog.add(schema)
-        self._keys.table_rules.append(rule)
+        types = {field.name: field.key_type for field in schema.ids if field.key_type}
+        self._keys.table_keys.append(TableKey(template, types))
         self._access.background.close()  # its client lacks the table
         return schema
 
@@ -150,7 +146,7 @@ class ServiceTables:
         async def serve() -> None:
             await self._serve(scope, receive, send)
 
-        if not self._keys.table.rules:
+        if not self._keys.is_decided:
             routes_of(self._app)  # imports views and middleware, whose declarations would end the event loop
         loop = self._access.test_loop
         if loop is not running_loop():

@@ -534,7 +534,6 @@ def test_a_mark_on_a_websocket_fails_the_start(framework):
         (synod.writes(), r"POST /orders has no parameter.*synod\.creates"),
         (synod.writes(key="/orders/{id}"), "its path has no parameter 'id'"),
         (synod.writes(key="orders"), "a key is a path"),
-        (synod.unkeyed(), "has no keys"),
     ],
 )
 def test_a_mark_that_gives_no_key_fails_the_start(mark, message):
@@ -542,12 +541,10 @@ def test_a_mark_that_gives_no_key_fails_the_start(mark, message):
         keys_of(api({"POST /orders": mark}))
 
 
-def test_only_an_application_that_cannot_write_needs_no_key():
-    """An application without routes, or whose routes cannot be read, may still write."""
-    assert keys_of(api({"GET /usage": None}), "GET /usage") == [None]
+def test_an_application_needs_no_key():
+    """That holds whatever its methods, and also if it has no routes, or if they cannot be read."""
     for app in (api({"GET /usage": None, "POST /usage": None}), api({}), lambda _scope, _receive, _send: None):
-        with pytest.raises(synod.UserError, match="has no keys"):
-            keys_of(app)
+        assert keys_of(app, "GET /usage", "POST /usage") == [None, None]
 
 
 @pytest.mark.parametrize(

@@ -39,6 +39,7 @@ class InstanceSettings:
         internal_ports: None uses `SYNOD_INTERNAL_PORTS`, else any free port.
         state: where the state of its keys is kept; None if they have none.
         key_table: its keys, which are checked against the stored state.
+        task_key: `Functions.task_key`.
         deliver: runs a stored call through an instance.
         keys: loads the older modes for an instance.
         has_own_keys: whether a route or a keyed function has a key.
@@ -65,6 +66,7 @@ class InstanceSettings:
     internal_ports: range | None
     state: StateOptions | None
     key_table: KeyTable
+    task_key: Callable[[str], str | None]
     deliver: Callable[[LocalInstance, StoredCall], Awaitable[None]]
     keys: Callable[[LocalInstance], InstanceKeys]
     has_own_keys: bool

@@ -126,10 +126,11 @@ def digest_of_keys(table: KeyTable) -> str:
 def _record_of(table: KeyTable, location_zxid: int) -> KeyTypes:
     spellings = table.spellings()
     functions = {stored_shape(rule.key) for rule in table.rules if rule.route.path.startswith(FUNCTIONS_PREFIX)}
+    tables = {stored_shape(each.template) for each in table.tables}  # they treat slashes as functions do
     return KeyTypes(
         {spelling.shape: spelling.types for spelling in spellings},
         {spelling.shape: digest for spelling in spellings if (digest := _digest(spelling))},
-        sorted(shape for shape in functions if "{path}" in shape),
+        sorted(shape for shape in functions | tables if "{path}" in shape),
         location_zxid,
     )
 

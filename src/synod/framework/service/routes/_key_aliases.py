@@ -11,7 +11,7 @@
     `/shop/orders/{order_id}` and `/admin/orders/{order_id}`                    a doubt
     `/api/{version}/orders/{id}` with two versions                              a doubt
 
-The last four are correct in some applications, so `key=` must decide them. A key that a route or function names is never changed.
+The last four are correct in some applications, so `key=` must decide them. A key that a route, a function or a table names is never changed.
 The lowest version wins so that adding `/v2` keeps the keys of `/v1`, and the release that adds it can be rolled out.
 
 There is also a warning if one handler serves two paths with different dependencies or under different names, such as
@@ -29,7 +29,7 @@ from typing import Final
 from synod.base import UserError
 from synod.framework.service.routes import _paths as paths
 
-from ._route import TABLES_PATH, Route, RouteRule
+from ._route import Route, RouteRule, TableKey
 
 _SIMILARITY_MIN: Final = 0.8
 """Includes `item` and `items`, and two swapped letters in a word of five."""
@@ -39,14 +39,15 @@ _WHERE: Final = "Pass the key to @synod.writes(), or to synod.Keyed() in Service
 _VERSIONED: Final = re.compile(r"(/api)?/v?\{(?:api_?)?version(?::\w+)?\}(/.*\})", re.IGNORECASE)
 
 
-def merged(rules: Sequence[RouteRule]) -> dict[Route, RouteRule]:
+def merged(rules: Sequence[RouteRule], tables: Sequence[TableKey]) -> dict[Route, RouteRule]:
     """Return the rules whose keys change, by route. Derived rules only provide evidence: they follow their templates.
 
     Raises:
         UserError: two routes name different keys for the same resource.
     """
     keyed = [rule for rule in rules if paths.names(rule.key)]
-    named = _named_keys(keyed)
+    of_tables = [paths.shape(table.template) for table in tables if paths.names(table.template)]
+    named = {shape: shape for shape in of_tables} | _named_keys(keyed)
     groups = _groups(keyed, named)
     moved = {}
     for rule in keyed:
@@ -60,10 +61,13 @@ def merged(rules: Sequence[RouteRule]) -> dict[Route, RouteRule]:
     return moved
 
 
-def misspellings(functions: Sequence[RouteRule], rules: Sequence[RouteRule]) -> Iterator[tuple[str, str]]:
-    """Yield each key that only functions have, with a key of the other rules that differs by a few letters."""
+def misspellings(
+    functions: Sequence[RouteRule], rules: Sequence[RouteRule], tables: Sequence[TableKey]
+) -> Iterator[tuple[str, str]]:
+    """Yield each key that only functions have, with a key of a table or of the other rules that differs by a few letters."""
     own = {function.route.path for function in functions}
-    others = {paths.shape(rule.key): rule.key for rule in rules if rule.key and rule.route.path not in own}
+    others = {paths.shape(table.template): table.template for table in tables}
+    others |= {paths.shape(rule.key): rule.key for rule in rules if rule.key and rule.route.path not in own}
     for key in dict.fromkeys(function.key for function in functions if paths.shape(function.key) not in others):
         if similar := [other for shape, other in others.items() if _resembles(paths.shape(key), shape)]:
             yield key, similar[0]
@@ -128,12 +132,13 @@ def _tail(shape: str) -> str:
     return "/".join(head.split("/")[-2:]) + brace + rest
 
 
-def ambiguities(rules: Sequence[RouteRule], listed: Sequence[RouteRule]) -> list[str]:
+def ambiguities(rules: Sequence[RouteRule], listed: Sequence[RouteRule], tables: Sequence[TableKey]) -> list[str]:
     """Return a message for each key that may denote the same resource as another key.
 
     Args:
         rules: all rules of the service.
         listed: the rules of the service's `key`. One of them may lie below another one on purpose.
+        tables: confirm the keys of their shapes. They cause no doubt, because commits protect their records.
     """
     in_use = [rule for rule in rules if rule.route.handler is not None and rule.key]
     is_readable = all(rule.route.method or rule.mark for rule in rules)
@@ -142,14 +147,14 @@ def ambiguities(rules: Sequence[RouteRule], listed: Sequence[RouteRule]) -> list
     for rule in candidates:
         if rule.key.endswith("}") or (rule.is_derived and _entity(rule)):
             by_shape.setdefault(paths.shape(rule.key), []).append(rule)
+    confirmed = {paths.shape(table.template) for table in tables}
+    confirmed |= {shape for shape, sharing in by_shape.items() if any(rule.is_named for rule in sharing)}
     on_purpose = {paths.shape(rule.key) for rule in listed}
     reported: set[frozenset[str]] = set()
     messages = []
     for (shape, ours), (other_shape, theirs) in permutations(by_shape.items(), 2):
-        if any(rule.is_named for rule in ours) or frozenset((shape, other_shape)) in reported:
+        if shape in confirmed or frozenset((shape, other_shape)) in reported:
             continue
-        if all(rule.route.path.startswith(TABLES_PATH) for rule in theirs):
-            continue  # commits protect a table's records, whichever key a route has
         for rule, other, suggestion in _suspects(ours, theirs, may_nest=shape in on_purpose):
             reported.add(frozenset((shape, other_shape)))
             messages.append(
@@ -158,12 +163,11 @@ def ambiguities(rules: Sequence[RouteRule], listed: Sequence[RouteRule]) -> list
                 f"confirm that with key={rule.key!r}. {_WHERE}"
             )
             break
-    return messages + _versioned_keys(by_shape)
+    return messages + _versioned_keys([sharing[0] for shape, sharing in by_shape.items() if shape not in confirmed])
 
 
-def _versioned_keys(by_shape: dict[str, list[RouteRule]]) -> list[str]:
-    """Return a message for each key that has a version as a parameter, unless a route has named it."""
-    unnamed = [rules[0] for rules in by_shape.values() if not any(rule.is_named for rule in rules)]
+def _versioned_keys(unnamed: Sequence[RouteRule]) -> list[str]:
+    """Return a message for each key that has a version as a parameter."""
     return [
         f"{rule.route} has a different key for each version. If the versions change the same data, give it "
         f"key={(found[1] or '') + found[2]!r}. If they do not, confirm that with key={rule.key!r}. {_WHERE}"

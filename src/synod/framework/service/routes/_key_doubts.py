@@ -4,6 +4,7 @@
     -----------------------------------------------------------  ---------------------------------------------
     two routes may write to one resource; see `_key_aliases`     `key=` on one route
     a template covers nothing, and a write has no key            the right template, or a mark on that write
+    a decorator may be on a route that cannot be read            `keys=`
     a function's key resembles another key                       the right key, or an entry in the service's `key`
     a function escapes slashes, but another write does not       `{name:path}` or `{name:str}`
     a function takes a UUID, which has several spellings         `{id:uuid}` or `{id:str}`
@@ -18,6 +19,7 @@ from itertools import zip_longest
 
 from synod.framework.service.routes import _paths as paths
 
+from ._decorators import unread_handlers
 from ._key_aliases import ambiguities, misspellings
 from ._key_plan import is_write
 from ._key_table import KeyTable
@@ -36,12 +38,13 @@ def key_doubts(
         unused: the templates of its `key` that apply to no write and no function.
     """
     return [
-        *ambiguities(table.rules, listed),
+        *ambiguities(table.rules, listed, table.tables),
         *_missed_writes(table, unused),
+        *_ignored_decorators(table),
         *(
             f"the key {key} of a function resembles the key {similar}, but they do not exclude each other, and share no "
             "state. Correct the function's key. If it is right, add it to Service(key=[...])."
-            for key, similar in misspellings(functions, table.rules)
+            for key, similar in misspellings(functions, table.rules, table.tables)
         ),
         *dict.fromkeys(_escaped_slashes(table, functions)),
         *dict.fromkeys(_untyped_uuids(table, functions)),
@@ -61,6 +64,17 @@ def _missed_writes(table: KeyTable, unused: Sequence[Route]) -> Iterator[str]:
                 f"the key template {template} matches no route that writes, and {missed[0]} has no key. Correct the "
                 "template, or remove it. If the route needs no key, declare that with synod.unkeyed()."
             )
+
+
+def _ignored_decorators(table: KeyTable) -> Iterator[str]:
+    """Without any other declaration, the service would start, and run the decorated handler concurrently."""
+    is_undeclared = not table.tables and all(rule.mark is None for rule in table.rules)
+    if is_undeclared and not table.is_readable and (names := unread_handlers()):
+        yield (
+            f"the handler {names[0]} has a decorator that gives it a key, but synod cannot read the routes of this "
+            "application, so no request would get a key. Declare the key with `key=` or `keys=`, such as "
+            "key='/items/{id}'. If the service needs none, pass keys={'/': synod.unkeyed()}."
+        )
 
 
 def _escaped_slashes(table: KeyTable, functions: Sequence[RouteRule]) -> Iterator[str]:

@@ -7,22 +7,20 @@ from typing import Final
 
 from synod.framework.service.routes import _paths as paths
 
-from ._decorators import Keyed
 from ._key_table import KeyTable
-from ._route import RouteRule
 
 _CHARACTERS: Final = {"int": "[-0-9]*", "float": "[-0-9.]*", "uuid": "[-0-9a-f]*"}
 
 
 def is_possible_prefix(table: KeyTable, prefix: str) -> bool:
-    """Return whether a write may have a key that starts with this text. A template is not a prefix."""
+    """Return whether a write or a record may have a key that starts with this text. A template is not a prefix."""
     if "//" in prefix or paths.PARAMETER.search(prefix):
         return False
-    return any(_fits(table, rule, prefix) for rule in table.rules if isinstance(rule.mark, Keyed) and rule.key)
+    return any(_fits(table, key, prefix) for key in table.key_templates())
 
 
-def _fits(table: KeyTable, rule: RouteRule, prefix: str) -> bool:
-    templates, texts = rule.key.split("/"), prefix.split("/")
+def _fits(table: KeyTable, key: str, prefix: str) -> bool:
+    templates, texts = key.split("/"), prefix.split("/")
     for at, (template, text) in enumerate(zip(templates, texts, strict=False)):
         is_unfinished = at == len(texts) - 1
         literal, brace, _ = template.partition("{")
@@ -33,8 +31,8 @@ def _fits(table: KeyTable, rule: RouteRule, prefix: str) -> bool:
         if ":path}" in template:
             return True
         if (parameter := paths.PARAMETER.fullmatch(template)) is not None:
-            values = next(paths.samples(rule.route.path)) | next(paths.samples(rule.key)) | {parameter[1]: text}
-            spelled = table.key_of(rule, values).split("/")[at]
+            values = next(paths.samples(key)) | {parameter[1]: text}
+            spelled = table.key_of(key, values).split("/")[at]
             is_canonical = spelled == text or (is_unfinished and len(spelled) > len(text))  # such as a year of a time
             if not (is_canonical and re.fullmatch(_CHARACTERS.get(parameter[2], "(?s).*"), text)):
                 return False

@@ -17,7 +17,7 @@ from synod.framework.tables import Restart
 from ._failure_log import FailureLog
 from ._function_body import FunctionExited
 from ._limits import CallLimits
-from ._stored_function import StoredFunction
+from ._stored_function import TASK_KEY, StoredFunction
 
 FAILED: Final = 500
 
@@ -25,7 +25,7 @@ _log = logging.getLogger("synod.service")
 
 
 class Functions:
-    """The functions of a service, which run at the owner of their key."""
+    """The keyed functions, tasks and transaction functions of a service. A sent call of the last kind counts as a task here."""
 
     def __init__(self) -> None:
         self.functions: dict[str, StoredFunction] = {}
@@ -44,6 +44,23 @@ class Functions:
             )
         self.functions[function.name] = function
         self.limits[function.name] = function.limits
+
+    @property
+    def keyed(self) -> list[StoredFunction]:
+        """The keyed functions. Like routes, they have rules in the `KeyTable`."""
+        return [function for function in self.functions.values() if function.keyed.key != TASK_KEY]
+
+    def task_key(self, to: str) -> str | None:
+        """Return what chooses the instance for a task, given a target such as `mail/5f0c29d1e6b7a843`. None if it is no task."""
+        name, _, call_id = to.partition("/")
+        function = self.functions.get(name)
+        if function is None or function.keyed.key != TASK_KEY or not call_id or "/" in call_id:
+            return None
+        return TASK_KEY.format(_call=call_id)
+
+    def task_templates(self) -> list[str]:
+        """Return the templates that keep out a release in which a task is a keyed function. Both could run one call at once."""
+        return [function.template for function in self.functions.values() if function.keyed.key == TASK_KEY]
 
     async def run(self, write: Write, send: Send) -> None:
         """Run the function of a call or a stored call. Its key is held."""

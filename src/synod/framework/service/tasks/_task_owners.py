@@ -16,14 +16,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from typing import Final
 
 from synod.base import SynodError
 from synod.formats.services import shard_of
-from synod.framework.directory import KeyTooLong
-from synod.framework.http.peers import FUNCTIONS_PREFIX
-from synod.framework.runs import is_creation_key
-from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Ownership
 
 from ._failure_log import FailureLog
@@ -45,9 +42,9 @@ class OwnerUnreachable(SynodError):
 class TaskOwners:
     """What one instance knows about the owners of tasks. The call of a keyed function is not a task here."""
 
-    def __init__(self, ownership: Ownership, table: KeyTable) -> None:
+    def __init__(self, ownership: Ownership, task_key: Callable[[str], str | None]) -> None:
         self._ownership = ownership
-        self._table = table
+        self._key_of = task_key
         self._unreachable: set[str] = set()
         self._failure_log = FailureLog()
 
@@ -75,10 +72,3 @@ class TaskOwners:
                 self._ownership.directory.service,
                 error,
             )
-
-    def _key_of(self, to: str) -> str | None:
-        try:
-            found = self._table.find("POST", FUNCTIONS_PREFIX + to, "")
-        except KeyTooLong, ValueError:  # the owner of its bucket reports that
-            return None
-        return found[1] if found is not None and is_creation_key(found[1]) else None

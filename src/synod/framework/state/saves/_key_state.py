@@ -227,9 +227,9 @@ def _current_state() -> KeyState:
     if saves is None or run is not run_if_any():
         raise UserError(
             "this code has no state. Pass state=True to synod.Service or DistributedSystem, and call synod.state() in "
-            "a route that has a key (`synod routes` lists them). Elsewhere, read a key with `await app.state_of(key)`. "
-            "In a test, call the Service itself, with the synod_cell fixture and an ASGI test client: Django's test "
-            "client bypasses it."
+            "a route that has a key, as with key='/items/{id}' (`synod routes` lists them). Elsewhere, read a key with "
+            "`await app.state_of(key)`. In a test, call the Service itself, with the synod_cell fixture and an ASGI test "
+            "client: Django's test client bypasses it."
         )
     if saves.is_over:
         raise UserError(
@@ -238,7 +238,8 @@ def _current_state() -> KeyState:
         )
     if type(saves.state) is not KeyState or is_creation_key(saves.key):
         raise UserError(
-            "a route without a key or with @synod.creates() has no state, because no later request has its key. Change "
-            "a resource by awaiting a function with @app.writes(key=...), or with a request to its own path."
+            "a route without a key or with @synod.creates() has no state, because no later request has its key. Give "
+            "the route a key, as with key='/items/{id}'. Or change a resource by awaiting a function with "
+            "@app.writes(key=...), or with a request to its own path."
         )
     return saves.state
