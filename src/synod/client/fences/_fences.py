@@ -13,7 +13,7 @@ A lock that was released while it was valid fences nothing. Otherwise a fence re
 
 - The context in which it began. Tasks copy that context, and stay fenced after the owner is free: `gather` raises at the
   first error, and lets its other tasks run.
-- The jobs that this code gives to a thread pool (`_fenced_pools`).
+- The jobs that this code gives to a thread pool (`runtime.thread_pools`). They do not hold its locks.
 - Every caller of the same client, if the fence began in a generator that yields with the lock. Web frameworks run such a
   generator in one context and the route in another, and nothing tells which route that is.
 
@@ -32,9 +32,9 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from synod.runtime.forks import after_fork_in_child
+from synod.runtime.thread_pools import pass_to_pool_jobs
 
 from ._acquisition import Held, Losses
-from ._fenced_pools import pass_to_pool_jobs
 from ._lock_owner import ThreadCaller, task_or_thread
 
 if TYPE_CHECKING:

@@ -21,8 +21,7 @@ from contextvars import ContextVar
 from typing import Final
 
 from synod.base import NotApplied
-
-from ._fenced_pools import pass_to_pool_jobs
+from synod.runtime.thread_pools import pass_to_pool_jobs
 
 _current: Final[ContextVar[SavePermit | None]] = ContextVar("synod_save_permit", default=None)
 

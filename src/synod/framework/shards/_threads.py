@@ -11,9 +11,9 @@ runs in the context of the run, and returns a future that completes exactly when
     an executor: `asyncio.to_thread`, Litestar, Django's sync views     `submit` of the standard library's executors
     anyio: `def` handlers of Starlette and FastAPI                      `AsyncIOBackend.run_sync_in_worker_thread`
 
-`observe` patches these two functions, once and for the whole process, so that they also record the future. A `threading.Thread` is
-not tracked, because most such threads serve the whole process, like that of a connection. `discard_results` is used when the key
-is lost.
+`observe` makes both record the future, once and for the whole process. `runtime.thread_pools` has the patch of the executors.
+A `threading.Thread` is not tracked, because most such threads serve the whole process, like that of a connection.
+`discard_results` is used when the key is lost.
 """
 
 from __future__ import annotations
@@ -25,12 +25,13 @@ import inspect
 import traceback
 import types
 from collections.abc import Callable, Coroutine, Generator
-from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import Any, Final
 
 from synod.base import LockLost
 from synod.framework.runs import Run, run_if_any, shown_key
 from synod.runtime.libraries import unsupported
+from synod.runtime.thread_pools import observe_executors
 
 _ANYIO: Final = "anyio._backends._asyncio"
 
@@ -55,8 +56,7 @@ def observe() -> None:
         backend.run_sync_in_worker_thread = _noting_threads(backend.run_sync_in_worker_thread)
     except (ImportError, AttributeError) as error:  # Starlette depends on anyio, so it is installed
         raise unsupported("anyio", "AsyncIOBackend.run_sync_in_worker_thread") from error
-    for executor in (ThreadPoolExecutor, ProcessPoolExecutor):
-        executor.submit = _noting(executor.submit)  # type: ignore[method-assign]  # executors have no hook
+    observe_executors(lambda _, work: _note(work))
 
 
 def _note(work: Future[Any]) -> None:
@@ -64,18 +64,6 @@ def _note(work: Future[Any]) -> None:
     if run is not None:
         run.works.add(work)
         work.add_done_callback(run.works.discard)
-
-
-def _noting(submit: Callable[..., Future[Any]]) -> Callable[..., Future[Any]]:
-    """Return the function `submit` of an executor, with a note of each future."""
-
-    @functools.wraps(submit)
-    def noting(*args: Any, **kwargs: Any) -> Future[Any]:  # noqa: ANN401 -- those of the function
-        work = submit(*args, **kwargs)
-        _note(work)
-        return work
-
-    return noting
 
 
 def _noting_threads(run_sync: Callable[..., Any]) -> Callable[..., Any]:

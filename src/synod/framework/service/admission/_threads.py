@@ -14,14 +14,18 @@ import asyncio
 import math
 import sys
 from collections.abc import Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from typing import Any, Final
 
 from anyio.to_thread import current_default_thread_limiter
 
 from synod.runtime.libraries import PYTHON, warn_unsupported
+from synod.runtime.thread_pools import observe_executors
 
 from ._lane import Threads
+
+_UNFINISHED: Final = "synod_unfinished"
+"""The attribute of a counted executor that has the futures of its unfinished work."""
 
 
 class _AnyioThreads:
@@ -51,15 +55,8 @@ class _ExecutorThreads:
         if self.size == math.inf:
             effect = "Requests wait inside the thread pool, where an overload cannot drop them. Set `concurrency`."
             warn_unsupported(PYTHON, "ThreadPoolExecutor._max_workers", effect=effect)
-        self._executor = executor
-        self._unfinished: set[Future[Any]] = set()
-        executor.submit = self._submit  # type: ignore[method-assign]  # executors have no hook
-
-    def _submit(self, /, *args: Any, **kwargs: Any) -> Future[Any]:  # noqa: ANN401 -- those of the function
-        work = type(self._executor).submit(self._executor, *args, **kwargs)  # the class may be patched later
-        self._unfinished.add(work)
-        work.add_done_callback(self._unfinished.discard)
-        return work
+        self._unfinished: set[Future[Any]] = vars(executor).setdefault(_UNFINISHED, set())
+        observe_executors(_count_work)
 
     @property
     def free(self) -> float:
@@ -68,6 +65,12 @@ class _ExecutorThreads:
     @property
     def users(self) -> Iterable[object]:
         return self._unfinished.copy()
+
+
+def _count_work(executor: Executor, work: Future[Any]) -> None:
+    if (unfinished := getattr(executor, _UNFINISHED, None)) is not None:
+        unfinished.add(work)
+        work.add_done_callback(unfinished.discard)
 
 
 class ThreadPools:
