@@ -13,6 +13,7 @@ from pathlib import Path
 import griffe
 
 from . import api
+from .client_types import ClientTypes
 from .markup import document, entries, prose
 
 SOURCE = Path(__file__).resolve().parent.parent / "src"
@@ -38,7 +39,10 @@ def page(name: str) -> str:
 @functools.cache
 def _package() -> griffe.Module:
     logging.getLogger("griffe").setLevel(logging.ERROR)  # `make docs` reports the faults of docstrings
-    return griffe.load("synod", search_paths=[SOURCE], allow_inspection=False, docstring_parser="google")
+    extensions = griffe.load_extensions(ClientTypes)
+    return griffe.load(
+        "synod", search_paths=[SOURCE], extensions=extensions, allow_inspection=False, docstring_parser="google"
+    )
 
 
 def _find(path: str) -> griffe.Object:

@@ -9,15 +9,10 @@ from __future__ import annotations
 import math
 import operator
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from synod.base import BadArguments, UserError
 
 from .protocol._error_messages import READ_ONLY_CURE
-
-if TYPE_CHECKING:
-    from ._cell import Cell
-    from .blocking._cell import BlockingCell
 
 
 def whole_number(value: object, what: str) -> int:
@@ -121,7 +116,7 @@ def _is_blocking(cell: object) -> bool | None:
     return getattr(cell.__class__, "_is_blocking", None)
 
 
-def asyncio_client(cell: Cell, what: str, instead: str, *, only_reads: bool = False) -> Cell:
+def asyncio_client[C](cell: C, what: str, instead: str, *, only_reads: bool = False) -> C:
     """Check that the argument is a client for asyncio, and return it.
 
     Args:
@@ -148,7 +143,7 @@ def asyncio_client(cell: Cell, what: str, instead: str, *, only_reads: bool = Fa
     return cell
 
 
-def demand_writer(cell: Cell, what: str) -> None:
+def demand_writer(cell: object, what: str) -> None:
     """Check that a client can write.
 
     Raises:
@@ -158,7 +153,7 @@ def demand_writer(cell: Cell, what: str) -> None:
         raise UserError(f"{what} writes to the cell, but this client is read-only. {READ_ONLY_CURE}")
 
 
-def blocking_client(cell: BlockingCell, what: str) -> BlockingCell:
+def blocking_client[C](cell: C, what: str) -> C:
     """Check that the argument is a client for threads, and return it.
 
     Raises:

@@ -10,7 +10,7 @@ from synod.client.locks._claim import Claim
 from ._with_block import BlockingContext
 
 if TYPE_CHECKING:
-    from ._cell import BlockingCell
+    from ._client import BlockingClient
 
 
 class BlockingClaim(BlockingContext):
@@ -36,7 +36,7 @@ class BlockingClaim(BlockingContext):
 
     IS_HELD_BEFORE: ClassVar[bool] = True
 
-    def __init__(self, cell: BlockingCell, claim: Claim) -> None:
+    def __init__(self, cell: BlockingClient, claim: Claim) -> None:
         super().__init__(cell)
         self.path = claim.path
         self.due = claim.due

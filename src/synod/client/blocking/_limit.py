@@ -8,7 +8,7 @@ from synod.client import _arguments as arguments
 from synod.client.limits._limit import Limit
 
 if TYPE_CHECKING:
-    from ._cell import BlockingCell
+    from ._client import BlockingClient
 
 
 class BlockingLimit:
@@ -28,7 +28,7 @@ class BlockingLimit:
         limit: The `Limit` to wrap.
     """
 
-    def __init__(self, cell: BlockingCell, limit: Limit) -> None:
+    def __init__(self, cell: BlockingClient, limit: Limit) -> None:
         self._cell = arguments.blocking_client(cell, "BlockingLimit")
         self._limit = limit
 

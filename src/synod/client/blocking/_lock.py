@@ -20,7 +20,7 @@ from ._threads import must_not_wait
 from ._with_block import Block, Exit, WithBlock
 
 if TYPE_CHECKING:
-    from ._cell import BlockingCell
+    from ._client import BlockingClient
 
 
 class BlockingLock(WithBlock):
@@ -53,7 +53,7 @@ class BlockingLock(WithBlock):
         LockLost: From the end of `with`, if the lock was lost while the block was running.
     """
 
-    def __init__(self, cell: BlockingCell, lock: Lock) -> None:
+    def __init__(self, cell: BlockingClient, lock: Lock) -> None:
         super().__init__()
         self._cell = blocking_client(cell, type(self).__name__)
         self._lock = lock
@@ -296,7 +296,7 @@ class BlockingElection(BlockingLock):
         election: The `Election` to wrap.
     """
 
-    def __init__(self, cell: BlockingCell, election: Election) -> None:
+    def __init__(self, cell: BlockingClient, election: Election) -> None:
         super().__init__(cell, election)
         self._election = election
 

@@ -24,7 +24,7 @@ from synod.base import SynodError
 from ._threads import must_not_wait
 
 if TYPE_CHECKING:
-    from ._cell import BlockingCell
+    from ._client import BlockingClient
 
 Block = tuple[int, int]
 """A `with` block: its thread, and its number among those of this thread with this object."""
@@ -126,7 +126,7 @@ class BlockingContext(WithBlock):
     lock object can be in several blocks.
     """
 
-    def __init__(self, cell: BlockingCell) -> None:
+    def __init__(self, cell: BlockingClient) -> None:
         super().__init__()
         self._cell = cell
 

@@ -36,14 +36,47 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from synod.base import SECOND, LockLost
-from synod.client.protocol._pending import Changed, LeaseExpired
+from synod.base import SECOND, LockLost, Micros
+from synod.client.protocol._keepalive import Keepalive
+from synod.client.protocol._pending import Changed, LeaseExpired, State
 from synod.runtime.forks import notice_fork
 
-if TYPE_CHECKING:
-    from synod.client._cell import Cell
+
+class LeaseKeeper(Protocol):
+    """What a lease needs of its client."""
+
+    _lease_clock: tuple[Keepalive, Callable[[], Micros]]
+
+    @property
+    def state(self) -> State:
+        """The session's state."""
+
+    @property
+    def session_id(self) -> int:
+        """The ID of the current session."""
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the client has stopped permanently."""
+
+    @property
+    def refusal(self) -> str:
+        """Why the cell rejects the client, or an empty string."""
+
+    @property
+    def lease_deadline(self) -> Micros:
+        """Until when the session is safe."""
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function on the client's event loop, from any thread."""
+
+    def tell(self, callback: Callable[[], object]) -> None:
+        """Call a function, and report what it raises."""
+
+    def let_go(self, lease: Lease) -> None:
+        """Stop tracking a lease."""
 
 
 class Lease:
@@ -72,7 +105,7 @@ class Lease:
         reason: Why the lease was lost.
     """
 
-    def __init__(self, cell: Cell, what: str, session_id: int) -> None:
+    def __init__(self, cell: LeaseKeeper, what: str, session_id: int) -> None:
         self.jeopardy = asyncio.Event()
         self.lost = asyncio.Event()
         self.session_id = session_id

@@ -11,14 +11,11 @@ import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakValueDictionary
 
 from synod.base import SECOND, Address, Micros
 from synod.client.protocol._pending import State
-
-if TYPE_CHECKING:
-    from synod.client._cell import Cell
 
 _log = logging.getLogger("synod.client")
 
@@ -102,9 +99,3 @@ class OutageLog:
         if outage is None or outage.is_over:
             outage = _outages[key] = _Outage(",".join(map(str, hosts)))
         self._outage, self._since = outage, now
-
-
-def without_outage_log(cell: Cell) -> Cell:
-    """Keep a client from logging that it has lost the cell. A client of one chosen replica cannot know that."""
-    cell._outage_log.is_muted = True  # noqa: SLF001 -- not an option for users
-    return cell

@@ -20,14 +20,14 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from synod.base import ConfigError
 from synod.client._errors import Unavailable
 from synod.client.protocol._error_messages import revoked
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from synod.client.protocol._pending import State
     from synod.client.protocol._session import Session
 
 _log = logging.getLogger("synod.client")
@@ -37,6 +37,20 @@ POLL_S: Final = 1.0
 
 REFUSED_CALL_S: Final = 0.1
 """Time after which a call fails. Without any delay, a retry loop could block the event loop that must read the file."""
+
+
+class Revocable(Protocol):
+    """A client whose token may be revoked."""
+
+    @property
+    def refusal(self) -> str:
+        """Why the cell rejects the client, or an empty string."""
+
+    def add_listener(self, listener: Callable[[State], object]) -> None:
+        """Call a function whenever the session's state changes."""
+
+    def remove_listener(self, listener: Callable[[State], object]) -> None:
+        """Stop calling that function."""
 
 
 async def follow_token_file(session: Session, path: Path, reload: Callable[[], bool]) -> None:
@@ -61,13 +75,13 @@ async def follow_token_file(session: Session, path: Path, reload: Callable[[], b
         await asyncio.sleep(POLL_S)
 
 
-def check_accepted(cell: Cell, what: str) -> None:
+def check_accepted(cell: Revocable, what: str) -> None:
     """Raise `Unavailable` while the cell rejects the client's credentials. `what` names the call that fails."""
     if cell.refusal:
         raise Unavailable(revoked(what))
 
 
-async def require_accepted(cell: Cell, what: str) -> None:
+async def require_accepted(cell: Revocable, what: str) -> None:
     """Do as `check_accepted`, at the start of a call, which must take `REFUSED_CALL_S` to fail."""
     if cell.refusal:
         await asyncio.sleep(REFUSED_CALL_S)
@@ -75,7 +89,7 @@ async def require_accepted(cell: Cell, what: str) -> None:
 
 
 @contextlib.contextmanager
-def expiring_at_refusal(cell: Cell, limit: asyncio.Timeout) -> Iterator[None]:
+def expiring_at_refusal(cell: Revocable, limit: asyncio.Timeout) -> Iterator[None]:
     """Let a wait's timeout, if it has one, expire when the token is revoked. A migration would otherwise wait for an hour."""
 
     def on_state(_state: object) -> None:

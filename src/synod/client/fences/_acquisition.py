@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from synod.base import LockLost, SynodError
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
     from synod.client.connection._lease import Lease
+    from synod.client.znodes._client import Client
 
 _kept_alive: Final[dict[Acquisition, object]] = {}
 
@@ -49,7 +49,7 @@ class Held(Hashable, Protocol):
     def fence(self) -> str:
         """Return the znode that a write must check, or raise `LockLost`."""
 
-    async def is_lost(self, cell: Cell) -> bool:
+    async def is_lost(self, cell: Client) -> bool:
         """Ask the cell, which may know of a loss before this client does."""
 
 
@@ -108,7 +108,7 @@ class Acquisition:
         self.check()
         return self.key
 
-    async def is_lost(self, cell: Cell) -> bool:
+    async def is_lost(self, cell: Client) -> bool:
         """See `Held.is_lost`."""
         with contextlib.suppress(SynodError):
             if await cell.exists(self.fence()) is None:

@@ -30,7 +30,7 @@ from ._fences import BlockFence, fences_around, has_fences
 from ._save_permit import SavePermit, permit_of_caller
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from synod.client.znodes._client import Client
 
 Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 T = TypeVar("T")
@@ -86,7 +86,7 @@ def for_program(run: _Run) -> Callable[[Method], Method]:
     return decorate
 
 
-def fenced(cell: Cell, start: Start[T]) -> Start[T]:
+def fenced(cell: Client, start: Start[T]) -> Start[T]:
     """Return a function like `start`, whose writes depend on the locks that the caller has now, and on its `SavePermit`."""
     if (permit := permit_of_caller()) is not None:
         if cell._loop is not loop_here():  # noqa: SLF001 -- a blocking client
@@ -125,11 +125,11 @@ def fenced_write(method: Method) -> Method:
 
 
 def _start_fenced(writer: Any, start: Start[T]) -> Coroutine[Any, Any, T]:  # noqa: ANN401 -- see `fenced_write`
-    cell: Cell = getattr(writer, "_cell", writer)
+    cell: Client = getattr(writer, "_cell", writer)
     return fenced(cell, start)()
 
 
-def with_checks(cell: Cell, request: Request, take: Take | None) -> tuple[Request, Take | None]:
+def with_checks(cell: Client, request: Request, take: Take | None) -> tuple[Request, Take | None]:
     """Return what to send for a write of a fenced call, and how to read the response.
 
     Raises:

@@ -38,7 +38,7 @@ from ._acquisition import Held, Losses
 from ._lock_owner import ThreadCaller, task_or_thread
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from synod.client.znodes._client import Client
 
 _CHECKED_ACQUISITIONS_MAX: Final = 4
 """Of a caller that holds many locks, a write checks only the newest in the cell. The locks of a session end together, so
@@ -67,7 +67,7 @@ class _Listed(NamedTuple):
     scan_at: int = 0
 
 
-_ByClient = Mapping["Cell", _Listed]
+_ByClient = Mapping["Client", _Listed]
 _NONE: Final[_ByClient] = MappingProxyType({})
 
 _begun: Final[ContextVar[_ByClient]] = ContextVar("synod_fences", default=_NONE)
@@ -92,7 +92,7 @@ class Fence:
         find_caller: returns the task or thread that is running, in the same form.
     """
 
-    def __init__(self, cell: Cell, name: Hashable, owner: object, find_caller: Callable[[], object]) -> None:
+    def __init__(self, cell: Client, name: Hashable, owner: object, find_caller: Callable[[], object]) -> None:
         self.cell, self.name, self.number = cell, name, next(_numbers)
         self.lock: Held | None = None
         self.find_caller = find_caller
@@ -143,7 +143,7 @@ class BlockFence(Fence):
     lock: Held
 
     def __init__(
-        self, cell: Cell, name: Hashable, lock: Held, find_caller: Callable[[], object] = task_or_thread
+        self, cell: Client, name: Hashable, lock: Held, find_caller: Callable[[], object] = task_or_thread
     ) -> None:
         super().__init__(cell, name, find_caller(), find_caller)
         self.lock = lock
@@ -200,7 +200,7 @@ class AcquireFence(Fence):
     """Whether the owner is free as soon as it has asked the lock, and has learned of the loss."""
 
     def __init__(
-        self, cell: Cell, name: Hashable, owner: object, find_caller: Callable[[], object] = task_or_thread
+        self, cell: Client, name: Hashable, owner: object, find_caller: Callable[[], object] = task_or_thread
     ) -> None:
         super().__init__(cell, name, owner, find_caller)
         self._is_pending = True
@@ -256,7 +256,7 @@ class AcquireFence(Fence):
         return knows and has_other_lock
 
 
-def _with(by_client: _ByClient, cell: Cell, listed: _Listed) -> _ByClient:
+def _with(by_client: _ByClient, cell: Client, listed: _Listed) -> _ByClient:
     changed = {**by_client, cell: listed}
     if not listed.blocks and not listed.acquired:
         del changed[cell]
@@ -275,7 +275,7 @@ def _begin_acquire(new: AcquireFence) -> None:
     _begun.set({**_begun.get(), new.cell: longer})
 
 
-def _prepare(cell: Cell) -> _Listed:
+def _prepare(cell: Client) -> _Listed:
     """Return the fences that a new fence of a client joins. A context must not keep the clients that it has closed."""
     pass_to_pool_jobs(_inherited, _fences_for_job)
     for other in _begun.get():
@@ -284,7 +284,7 @@ def _prepare(cell: Cell) -> _Listed:
     return _own_fences(cell, is_for_write=False)
 
 
-def _own_fences(cell: Cell, *, is_for_write: bool) -> _Listed:
+def _own_fences(cell: Client, *, is_for_write: bool) -> _Listed:
     """Return a client's fences in the caller's context, after removing those that have ended for this caller."""
     if (listed := _begun.get().get(cell)) is None:
         return _Listed(losses_seen=Losses.count, scan_at=_CHECKED_ACQUISITIONS_MAX)
@@ -328,7 +328,7 @@ def forget_released(lock: Held | None) -> None:
         _begun.set(_with(_begun.get(), cell, listed._replace(acquired=tuple(kept))))
 
 
-def _all_fences(cell: Cell) -> _Listed:
+def _all_fences(cell: Client) -> _Listed:
     """Return a client's fences that the caller has inherited as a job, followed by its own."""
     own = _own_fences(cell, is_for_write=True)
     if (inherited := _inherited.get().get(cell)) is None:
@@ -355,7 +355,7 @@ def has_fences() -> bool:
     return bool(_begun.get() or _inherited.get() or _client_wide)
 
 
-def fences_around(cell: Cell) -> list[Fence]:
+def fences_around(cell: Client) -> list[Fence]:
     """Return the fences for a write of the calling task or thread through a client. Each has its `lock`."""
     listed = _all_fences(cell)
     needed: list[Fence] = [
@@ -382,7 +382,7 @@ def _needed_acquisitions(listed: _Listed) -> list[Fence]:
     return _lost_or_newest(remaining, _CHECKED_ACQUISITIONS_MAX)
 
 
-def _fences_of_others(cell: Cell, own: set[Fence]) -> list[Fence]:
+def _fences_of_others(cell: Client, own: set[Fence]) -> list[Fence]:
     """Return the fences that reach the whole client, and forget those that have ended."""
     found = []
     for fence in tuple(_client_wide):

@@ -43,7 +43,7 @@ from synod.wire import Stat
 from ._ledger import Ledger, Mark
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from synod.client.znodes._client import Client
 
 TTL_S_MAX: Final = 2**30
 """The longest time to live that is requested: 34 years, just below ZooKeeper's maximum."""
@@ -62,7 +62,7 @@ class Expiry:
         self._is_sweeping = False
         self._has_work = False
 
-    async def create(self, cell: Cell, path: str, ledger: Ledger, clocks: Callable[[], Mark]) -> Stat:
+    async def create(self, cell: Client, path: str, ledger: Ledger, clocks: Callable[[], Mark]) -> Stat:
         """Create the znode of a limit, and its missing parents.
 
         Args:
@@ -92,7 +92,7 @@ class Expiry:
                     self._sweep_later(cell, path, ttl, clocks)
                 return stat
 
-    async def extend(self, cell: Cell, path: str, seconds: float) -> float:
+    async def extend(self, cell: Client, path: str, seconds: float) -> float:
         """Keep a limit's znode for at least twice this long; return for how many seconds it is kept."""
         ttl = min(1 << math.ceil(2 * seconds).bit_length(), TTL_S_MAX)
         child = f"{path}/.keep-{ttl}"
@@ -105,12 +105,12 @@ class Expiry:
                     await cell.set(child, b"")
         return ttl
 
-    async def keep(self, cell: Cell, path: str) -> None:
+    async def keep(self, cell: Client, path: str) -> None:
         """Make a directory permanent before it becomes a limit. ZooKeeper deletes empty containers even if they hold data."""
         with contextlib.suppress(NodeExists, NoAuth, QuotaExceeded):
             await cell.create(f"{path}/.keep")
 
-    def _sweep_later(self, cell: Cell, path: str, ttl: float, clocks: Callable[[], Mark]) -> None:
+    def _sweep_later(self, cell: Client, path: str, ttl: float, clocks: Callable[[], Mark]) -> None:
         parent = posixpath.dirname(path)
         top = parent.split("/")[1]
         directory, depth = self._areas.get(top, (parent, 0))
@@ -121,7 +121,7 @@ class Expiry:
             self._is_sweeping = True
             start_task(cell, "the cleanup of rate limits", self._sweep(cell, clocks))
 
-    async def _sweep(self, cell: Cell, clocks: Callable[[], Mark]) -> None:
+    async def _sweep(self, cell: Client, clocks: Callable[[], Mark]) -> None:
         """Delete expired limits, including those of other clients, until none is left to wait for."""
         try:
             while self._has_work:
@@ -132,7 +132,7 @@ class Expiry:
         finally:
             self._is_sweeping = False
 
-    async def _sweep_below(self, cell: Cell, directory: str, depth: int, clocks: Callable[[], Mark]) -> None:
+    async def _sweep_below(self, cell: Client, directory: str, depth: int, clocks: Callable[[], Mark]) -> None:
         try:
             names = list(await cell.children(directory))
             rng_here().shuffle(names)  # clients that sweep concurrently share the work
@@ -148,7 +148,7 @@ class Expiry:
         except SynodError:
             self._has_work = not cell.is_closed  # the next sweep tries again
 
-    async def _delete_if_expired(self, cell: Cell, path: str, ledger: Ledger, stat: Stat, now: Mark) -> None:
+    async def _delete_if_expired(self, cell: Client, path: str, ledger: Ledger, stat: Stat, now: Mark) -> None:
         if not ledger.is_swept or stat.aversion or stat.children_count:
             return
         age = min(now.cell - stat.mtime / 1_000, now.own - ledger.mark.own if ledger.mark else math.inf)

@@ -53,7 +53,7 @@ from ._shares import Meter, Share
 from ._znode import ANSWER_S, Commons, LedgerZnode
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from synod.client.znodes._client import Client
 
 _log = logging.getLogger("synod.client")
 
@@ -98,7 +98,7 @@ class _Client:
     away_at: float = -math.inf  # when a limit last found that the cell does not respond
 
 
-_clients: Final[WeakKeyDictionary[Cell, _Client]] = WeakKeyDictionary()
+_clients: Final[WeakKeyDictionary[Client, _Client]] = WeakKeyDictionary()
 
 
 class _Call:
@@ -166,7 +166,7 @@ class Limit:
             and `"allow"` stops limiting.
     """
 
-    def __init__(self, cell: Cell, path: str, *, rate: float, burst: float, without_cell: WithoutCell) -> None:
+    def __init__(self, cell: Client, path: str, *, rate: float, burst: float, without_cell: WithoutCell) -> None:
         self.path = path
         self.rate = rate
         self.burst = burst
@@ -664,7 +664,7 @@ class Limit:
         self._share.forget()
 
 
-def limit_of(cell: Cell, path: str, *, rate: float, burst: float | None, without_cell: WithoutCell) -> Limit:
+def limit_of(cell: Client, path: str, *, rate: float, burst: float | None, without_cell: WithoutCell) -> Limit:
     """Return the limit of this client at a path. All callers get the same object, with the latest rate and burst.
 
     Raises:

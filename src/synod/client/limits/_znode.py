@@ -23,7 +23,7 @@ from ._expiry import Expiry
 from ._ledger import Ledger, Mark
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from synod.client.znodes._client import Client
 
 ANSWER_S: Final = 2.0
 """Seconds that a poll may take. After that the process decides without the cell, as `without_cell` says."""
@@ -55,7 +55,7 @@ class LedgerZnode:
         has_overwritten: whether that write has reached a newer znode than the one that was read.
     """
 
-    def __init__(self, cell: Cell, path: str, commons: Commons, on_new_znode: Callable[[], None]) -> None:
+    def __init__(self, cell: Client, path: str, commons: Commons, on_new_znode: Callable[[], None]) -> None:
         self.written_version = -1
         self.has_overwritten = False
         self._cell = cell
@@ -179,7 +179,7 @@ def _full_ledger(rate: float, burst: float) -> Ledger:
     return replace(ledger, ttl=ledger.lifetime)
 
 
-def _lower_bounds(cell: Cell, commons: Commons) -> Mark:
+def _lower_bounds(cell: Client, commons: Commons) -> Mark:
     """Return lower bounds of this client's and the cell's wall clock."""
     ahead = commons.cell_clock[0] if commons.cell_clock else -math.inf
     return Mark(clock_here().wall_ms() / 1_000, cell.now() / SECOND + ahead)

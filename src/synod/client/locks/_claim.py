@@ -56,7 +56,7 @@ from ._sweep import KEEP_S as KEEP_S
 from ._sweep import sweep_sometimes
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from ._client import LockClient
 
 REVISION_CHARS_MAX: Final = 500
 """Maximum length of a revision's name: the record keeps a hundred of them."""
@@ -140,7 +140,7 @@ def check_owner(record: JobRecord, path: str, environment: str) -> None:
         raise wrong_environment(f"the job {path}", owner=str(record.environment), own=environment, takeover=takeover)
 
 
-async def own_record(cell: Cell, path: str, environment: str) -> None:
+async def own_record(cell: LockClient, path: str, environment: str) -> None:
     """Record this environment as the owner of a job, unless the job has an owner. A missing record is created.
 
     Raises:
@@ -161,7 +161,7 @@ async def own_record(cell: Cell, path: str, environment: str) -> None:
             return
 
 
-async def create_record(cell: Cell, path: str, record: JobRecord | None = None) -> bool:
+async def create_record(cell: LockClient, path: str, record: JobRecord | None = None) -> bool:
     """Create a job's record, and start the cleanup of expired records next to it. Return False if it exists."""
     try:
         await cell.create(path, b"" if record is None else record.encode(), makepath=True)
@@ -193,7 +193,9 @@ def _since_1970(due: datetime | float | None) -> float:
     return round(due, 3)
 
 
-async def claim(cell: Cell, path: str, tick: Tick, *, known: Known | None = None, limit: float | None) -> Claim | None:
+async def claim(
+    cell: LockClient, path: str, tick: Tick, *, known: Known | None = None, limit: float | None
+) -> Claim | None:
     """Claim a tick; see `Cell.claim`.
 
     Args:
@@ -226,7 +228,7 @@ async def claim(cell: Cell, path: str, tick: Tick, *, known: Known | None = None
 class _Attempt:
     """One call of `claim`, including its retries after lost responses and expired sessions."""
 
-    def __init__(self, cell: Cell, path: str, tick: Tick) -> None:
+    def __init__(self, cell: LockClient, path: str, tick: Tick) -> None:
         self.trouble = ""
         self._cell = cell
         self._path = path
@@ -366,7 +368,7 @@ class Claim:
         start: The attempt number for this scheduled time: 1, or more after interrupted runs.
     """
 
-    def __init__(self, cell: Cell, path: str, known: Known, token: int, session_id: int) -> None:
+    def __init__(self, cell: LockClient, path: str, known: Known, token: int, session_id: int) -> None:
         self.path = path
         self.due = datetime.fromtimestamp(known.record.due, UTC)
         self.fencing_token = token

@@ -43,7 +43,7 @@ from synod.wire import (
 )
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from ._client import LockClient
 
 
 def queue_of(directory: str) -> str:
@@ -62,7 +62,7 @@ class Contender:
         name: a unique name; random if empty.
     """
 
-    def __init__(self, cell: Cell, directory: str, mark: str, data: bytes, *, name: str = "") -> None:
+    def __init__(self, cell: LockClient, directory: str, mark: str, data: bytes, *, name: str = "") -> None:
         self.directory = directory
         self.prefix = (name or cell.draw_name()) + mark
         self.name = ""

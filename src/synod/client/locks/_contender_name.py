@@ -24,7 +24,7 @@ from synod.client.fences._lock_owner import caller
 from synod.formats import Origin
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from synod.client.znodes._client import Client
 
 PART_MAX: Final = 40
 """Maximum length of a program's and of a host's name."""
@@ -33,7 +33,7 @@ _numbers: Final[weakref.WeakKeyDictionary[object, int]] = weakref.WeakKeyDiction
 _next: Final = itertools.count(1)
 
 
-def contender_name(cell: Cell) -> str:
+def contender_name(cell: Client) -> str:
     """Return a unique contender name for the current task or thread."""
     digits = cell.draw_name()[:16]
     if is_simulated():  # the same in every process that simulates

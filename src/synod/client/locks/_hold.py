@@ -23,8 +23,9 @@ from synod.client.znodes._waiting import WATCH_AFTER_S, watch_for_deletion
 from ._hold_reaper import HoldReaper
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
     from synod.client.connection._lease import Lease
+
+    from ._client import LockClient
 
 
 class Hold:
@@ -44,7 +45,12 @@ class Hold:
     _is_open = False  # the value that `__del__` sees if `__init__` raised
 
     def __init__(
-        self, cell: Cell, lease: Lease, path: str, fencing_token: int, delete: Callable[[], Coroutine[Any, Any, None]]
+        self,
+        cell: LockClient,
+        lease: Lease,
+        path: str,
+        fencing_token: int,
+        delete: Callable[[], Coroutine[Any, Any, None]],
     ) -> None:
         self.lease = lease
         self.fencing_token = fencing_token
@@ -113,7 +119,7 @@ class Hold:
 class _DeletionWatch:
     """Runs `watch_for_deletion` for a hold that lasts. Most holds end sooner, and a timer costs them less than a task."""
 
-    def __init__(self, cell: Cell, lease: Lease, path: str, czxid: int) -> None:
+    def __init__(self, cell: LockClient, lease: Lease, path: str, czxid: int) -> None:
         self._cell = cell
         self._lease = lease
         self._run = partial(watch_for_deletion, cell, path, czxid, lease, after_s=0)

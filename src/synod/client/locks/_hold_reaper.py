@@ -25,8 +25,9 @@ from synod.base import SynodError
 from synod.client.znodes._background import start_task
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
     from synod.client.connection._lease import Lease
+
+    from ._client import LockClient
 
 _log = logging.getLogger("synod.client")
 
@@ -40,7 +41,7 @@ class HoldReaper:
         delete: deletes the znode. It must not refer to the application's object.
     """
 
-    def __init__(self, cell: Cell, lease: Lease, delete: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def __init__(self, cell: LockClient, lease: Lease, delete: Callable[[], Coroutine[Any, Any, None]]) -> None:
         self._cell = cell
         self._lease = lease
         self._delete: Callable[[], Coroutine[Any, Any, None]] | None = delete

@@ -78,7 +78,7 @@ from ._lock_blocks import LockBlocks, enclosing_locks
 from ._self_deadlock import ALREADY_HELD, Ownership, would_deadlock
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from ._client import LockClient
 
 _log = logging.getLogger("synod.client")
 
@@ -183,7 +183,7 @@ class Lock:
     FOR_THREADS: ClassVar[str] = "`BlockingLock(cell, {lock})` after `from synod.client import BlockingLock`"
     """What to use with a `BlockingCell`; `{lock}` stands for the call that creates the asyncio lock."""
 
-    def __init__(self, cell: Cell, path: str, *, identifier: str = "", timeout: float | None = None) -> None:
+    def __init__(self, cell: LockClient, path: str, *, identifier: str = "", timeout: float | None = None) -> None:
         validate_path(path)
         self.path = path
         self.timeout = arguments.seconds_or_none(timeout)
@@ -665,7 +665,8 @@ class Lock:
 
     def _enclosing(self) -> list[Lock]:
         """Return the locks on this path whose `async with` the current task is inside."""
-        return [lock for lock in enclosing_locks() if (lock._cell, lock.path) == (self._cell, self.path)]  # noqa: SLF001 -- same class
+        locks = [lock for lock in enclosing_locks() if isinstance(lock, Lock)]
+        return [lock for lock in locks if (lock._cell, lock.path) == (self._cell, self.path)]  # noqa: SLF001 -- same class
 
     def _would_deadlock(self, me: str, names: list[str], *, has_timeout: bool) -> bool:
         return would_deadlock(

@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from synod.base import LockLost
 from synod.runtime.libraries import PYTHON, warn_unsupported
@@ -26,7 +26,13 @@ if TYPE_CHECKING:
     from synod.client.connection._lease import Lease
     from synod.client.fences._fences import BlockFence
 
-    from ._lock import Lock
+
+class BlockOwner(Protocol):
+    """The `Lock` of a block."""
+
+    @property
+    def loss(self) -> str:
+        """The message with which a loss of the lock cancels its block."""
 
 
 class _Block:
@@ -67,7 +73,7 @@ class _Block:
         "tracker",
     )
 
-    def __init__(self, tracker: LockBlocks, lock: Lock, fence: BlockFence, task: asyncio.Task[object]) -> None:
+    def __init__(self, tracker: LockBlocks, lock: BlockOwner, fence: BlockFence, task: asyncio.Task[object]) -> None:
         self.fence = fence
         self.tracker = tracker
         self.lock = lock
@@ -142,7 +148,7 @@ _blocks: ContextVar[tuple[_Block, ...]] = ContextVar("synod_locks", default=())
 """The blocks that enclose the current code, or the code that started its task."""
 
 
-def enclosing_locks() -> list[Lock]:
+def enclosing_locks() -> list[BlockOwner]:
     """Return the locks whose `async with` the current task has entered and not exited."""
     task = asyncio.current_task()
     return [block.lock for block in _blocks.get() if not block.has_ended and block.task is task]
@@ -218,7 +224,7 @@ class LockBlocks:
         if (outer := self._innermost()) is not None:
             outer.released_by = None
 
-    def enter(self, lock: Lock, lease: Lease, fence: BlockFence) -> None:
+    def enter(self, lock: BlockOwner, lease: Lease, fence: BlockFence) -> None:
         """Open a block in the current task. The task is canceled if the lease is lost."""
         task = asyncio.current_task()
         assert task is not None

@@ -29,7 +29,7 @@ from synod.client.znodes._waiting import child_of, parent_of
 from synod.formats.jobs import JobRecord
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from synod.client.znodes._client import Client
 
 KEEP_S: Final = 35 * 86_400.0
 """Seconds for which the record of an idle job stays visible in `synod jobs`: longer than any month."""
@@ -41,7 +41,7 @@ _BATCH: Final = 50
 """Number of records that are examined concurrently."""
 
 
-async def sweep_sometimes(cell: Cell, created: str) -> None:
+async def sweep_sometimes(cell: Client, created: str) -> None:
     """Delete the expired records next to a new record; in a large directory, only now and then.
 
     Directories outside `/jobs` are never swept, because they may hold other data. After an error, a later sweep does the rest.
@@ -61,7 +61,7 @@ async def sweep_sometimes(cell: Cell, created: str) -> None:
             await asyncio.gather(*(_delete_if_expired(cell, path, now_ms) for path in paths[first : first + _BATCH]))
 
 
-async def _delete_if_expired(cell: Cell, path: str, now_ms: int) -> None:
+async def _delete_if_expired(cell: Client, path: str, now_ms: int) -> None:
     with contextlib.suppress(SynodError):
         data, stat = await cell.get(path)
         if JobRecord.decode(data, path).is_expired((now_ms - stat.mtime) / 1_000):

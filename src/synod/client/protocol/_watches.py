@@ -6,7 +6,7 @@ with the last zxid that it has seen. If a znode changed after that zxid, the ser
 A watch whose watchers were all removed stays on the server until it fires. Such *abandoned* watches are counted,
 because a replica limits the number of watches per connection. When there are many, they are removed (`take_abandoned`).
 
-A *tree* watcher gets every event at or below its path until the session ends. Its watch is not restored: see `znodes/_tree_watch`.
+A *tree* watcher gets every event at or below its path until the session ends. Its watch is not restored: see `client/_tree_watch`.
 
 Ref: Apache ZooKeeper 3.8, `ZKWatchManager.materialize`; `removeWatches` of its protocol.
 """

@@ -31,7 +31,7 @@ from synod.runtime.background import log, log_failure, reported
 from ._reports import publish_failure
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from ._client import Client
 
 PAUSE_S_MIN: Final = 1.0
 PAUSE_S_MAX: Final = 30.0
@@ -43,24 +43,24 @@ RECOVERED_S: Final = 60.0
 FAILURES_PUBLISHED: Final = 3
 """Failures without a recovery, from which `synod doctor` shows a loop."""
 
-_failed_steps: Final[WeakKeyDictionary[Cell, dict[str, tuple[int, float]]]] = WeakKeyDictionary()
+_failed_steps: Final[WeakKeyDictionary[Client, dict[str, tuple[int, float]]]] = WeakKeyDictionary()
 """For each kind of step, its failures without a recovery, and the time of the last one."""
 
 Run = Callable[[], Awaitable[None]]
 
 
-def start_task(cell: Cell, what: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+def start_task(cell: Client, what: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     """Run work whose result nobody takes."""
     return reported(what, Context().run(cell.run_in_background, work))
 
 
-def start_loop(cell: Cell, what: str, run: Run) -> asyncio.Task[None]:
+def start_loop(cell: Client, what: str, run: Run) -> asyncio.Task[None]:
     """Call `run`, and again after each exception, until it returns."""
     return Context().run(cell.run_in_background, _restarting(cell, what, run))
 
 
 def start_own_loop(
-    cell: Cell, what: str, run: Run, *, is_taken: Callable[[BaseException], bool] | None = None
+    cell: Client, what: str, run: Run, *, is_taken: Callable[[BaseException], bool] | None = None
 ) -> asyncio.Task[None]:
     """Like `start_loop`, for a loop on the application's client. `Cell.detach` does not wait for such a loop.
 
@@ -70,13 +70,13 @@ def start_own_loop(
 
 
 def keep_running(
-    cell: Cell, what: str, run: Run, *, is_taken: Callable[[BaseException], bool] | None = None
+    cell: Client, what: str, run: Run, *, is_taken: Callable[[BaseException], bool] | None = None
 ) -> Awaitable[None]:
     """Like `start_own_loop`, in the current task."""
     return _restarting(cell, what, run, is_taken)
 
 
-def report_failed_step(cell: Cell, what: str, error: Exception) -> None:
+def report_failed_step(cell: Client, what: str, error: Exception) -> None:
     """Treat the unexpected error of a step like that of a loop. This is for a task that its loop will start again."""
     now, steps = asyncio.get_running_loop().time(), _failed_steps.setdefault(cell, {})
     failures, failed_at = steps.get(what, (0, now))
@@ -87,7 +87,9 @@ def report_failed_step(cell: Cell, what: str, error: Exception) -> None:
         publish_failure(cell, what, type(error), seconds=RECOVERED_S)
 
 
-async def _restarting(cell: Cell, what: str, run: Run, is_taken: Callable[[BaseException], bool] | None = None) -> None:
+async def _restarting(
+    cell: Client, what: str, run: Run, is_taken: Callable[[BaseException], bool] | None = None
+) -> None:
     task, now = asyncio.current_task(), asyncio.get_running_loop().time
     assert task is not None
     failures, pause_s = 0, PAUSE_S_MIN

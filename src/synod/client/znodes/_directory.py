@@ -36,7 +36,7 @@ from ._background import start_task
 from ._waiting import REPLY_GRACE_S, parent_of
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from ._client import Client
 
 NUMBER_RENEW: Final = 1 << 30
 """Half of the maximum number of a sequential znode: from here on an empty directory is replaced by a new one."""
@@ -59,7 +59,7 @@ def number_of(name: str) -> int:
     return -1 if found is None else int(found.group())
 
 
-async def make_directory(cell: Cell, path: str) -> int:
+async def make_directory(cell: Client, path: str) -> int:
     """Create a directory and its missing parents.
 
     They are containers, which the cell deletes when they have been used and are empty. Only a missing znode at the
@@ -90,7 +90,7 @@ async def make_directory(cell: Cell, path: str) -> int:
             return stat.czxid
 
 
-async def missing_containers(cell: Cell, path: str, made: Sequence[object]) -> list[str]:
+async def missing_containers(cell: Client, path: str, made: Sequence[object]) -> list[str]:
     """Return the containers to create in front of the first znode in a directory, in one step with it.
 
     The cell deletes an empty container only after it had a child. So a client that ends, or gives up, between the two
@@ -129,14 +129,14 @@ class EmptyDirectories:
     It keeps only a weak reference to the client.
     """
 
-    def __init__(self, cell: Cell) -> None:
+    def __init__(self, cell: Client) -> None:
         self._cell = ref(cell)
         self._made: OrderedDict[str, tuple[float, int]] = OrderedDict()  # time of the last use, in order, and czxid
         self._has_timer = False  # its handle would lead to the event loop, and so could keep the client alive
         self._never_used: dict[str, int] = {}  # and their czxids
 
     @classmethod
-    def of(cls, cell: Cell) -> EmptyDirectories:
+    def of(cls, cell: Client) -> EmptyDirectories:
         """Return the object of this client."""
         found = _by_client.get(cell)
         if found is None:
@@ -205,10 +205,10 @@ class EmptyDirectories:
             start_task(cell, "the cleanup of locks", _delete_idle(cell, due))
 
 
-_by_client: WeakKeyDictionary[Cell, EmptyDirectories] = WeakKeyDictionary()
+_by_client: WeakKeyDictionary[Client, EmptyDirectories] = WeakKeyDictionary()
 
 
-async def _delete_idle(cell: Cell, directories: list[tuple[str, int]]) -> None:
+async def _delete_idle(cell: Client, directories: list[tuple[str, int]]) -> None:
     """Delete these directories if they are empty and were not changed or created again since."""
 
     async def delete(path: str, czxid: int) -> None:
@@ -221,7 +221,7 @@ async def _delete_idle(cell: Cell, directories: list[tuple[str, int]]) -> None:
     await asyncio.gather(*(delete(*directory) for directory in directories))
 
 
-async def renew_directory(cell: Cell, path: str, *, after_refusal: bool = False) -> bool:
+async def renew_directory(cell: Client, path: str, *, after_refusal: bool = False) -> bool:
     """Replace an empty directory by a new one with the same data and ACL, so that its numbers begin again.
 
     The new one is no container and stays when it is empty: a stat does not show whether the old one was a container.

@@ -24,7 +24,7 @@ from synod.client.connection._revocation import require_accepted
 from ._waiting import TRANSIENT_ERRORS, backoff, child_of
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from ._client import Client
 
 OWNER: Final = ".environment"
 """Name of the znode that holds the environment of its parent directory."""
@@ -71,7 +71,7 @@ def _described(environment: str) -> str:
     return f"with SYNOD_ENV={environment}" if environment else "without SYNOD_ENV"
 
 
-async def check_environment(cell: Cell, directory: str, what: str) -> None:
+async def check_environment(cell: Client, directory: str, what: str) -> None:
     """Record this process's environment as the owner of a directory, unless another environment owns it.
 
     Args:
@@ -94,7 +94,7 @@ async def check_environment(cell: Cell, directory: str, what: str) -> None:
         raise wrong_environment(what, owner=owner, own=own, takeover=f"run `synod rm {path}`")
 
 
-async def _owner(cell: Cell, path: str, default: str) -> str:
+async def _owner(cell: Client, path: str, default: str) -> str:
     while True:
         try:
             try:

@@ -41,8 +41,9 @@ from synod.wire import (
 )
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
     from synod.client.protocol._session import Session
+
+    from ._client import Client
 
 T = TypeVar("T")
 
@@ -70,7 +71,7 @@ def ephemerals_of(changes: Sequence[Change], results: Sequence[object]) -> list[
     return [path for path in created if isinstance(path, str)]
 
 
-async def delete_created(cell: Cell, paths: Sequence[str], zxid: int) -> None:
+async def delete_created(cell: Client, paths: Sequence[str], zxid: int) -> None:
     """Delete the ephemerals that a transaction of this client created; retry until they are gone.
 
     An attempt whose response was lost may have deleted the znode, and another client may have created a new znode at
@@ -95,7 +96,7 @@ async def delete_created(cell: Cell, paths: Sequence[str], zxid: int) -> None:
 class OrphanCleaner:
     """Sends one client's requests that create ephemerals, and deletes the ephemerals if their caller is gone."""
 
-    def __init__(self, cell: Cell, session: Session) -> None:
+    def __init__(self, cell: Client, session: Session) -> None:
         self._cell = cell
         self._session = session
         self._in_flight: dict[asyncio.Future[Any], Request] = {}
@@ -246,7 +247,7 @@ class UnconfirmedCreate:
                 or (lost.flags & CREATE_SEQUENTIAL and (lost.data or b"") != (other.data or b""))
             ]
 
-    async def resolve(self, cell: Cell) -> None:
+    async def resolve(self, cell: Client) -> None:
         """Delete the ephemerals if they were created; retry until they are gone."""
         while self._lost and cell.state != "closed":
             try:
@@ -263,7 +264,7 @@ class UnconfirmedCreate:
             else:
                 return
 
-    async def _delete(self, cell: Cell, prefix: str, path: str) -> None:
+    async def _delete(self, cell: Client, prefix: str, path: str) -> None:
         """Delete an ephemeral of this session if it is the one that was asked for at a path or prefix."""
         if not self._requested_data(prefix, path):
             return

@@ -21,7 +21,7 @@ from synod.formats import FAILING_LOOP_PREFIX, WRONG_CLOCK_PREFIX, FailingLoop, 
 from synod.runtime.background import reported
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from ._client import Client
 
 _log = logging.getLogger("synod.client")
 
@@ -31,32 +31,32 @@ CHECK_S: Final = 2.0
 CLOCK_SHOWN_S: Final = 20.0
 """Longer than the pause between two pings, each of which renews the report."""
 
-_clock_reporters: Final[WeakSet[Cell]] = WeakSet()
+_clock_reporters: Final[WeakSet[Client]] = WeakSet()
 
-_shown_until: Final[WeakKeyDictionary[Cell, dict[str, float]]] = WeakKeyDictionary()
+_shown_until: Final[WeakKeyDictionary[Client, dict[str, float]]] = WeakKeyDictionary()
 """When each report of a client ends, by its problem. Loops with one name, as those of the shards, share a report."""
 
 
-def publish_failure(cell: Cell, what: str, kind: type[BaseException], *, seconds: float) -> None:
+def publish_failure(cell: Client, what: str, kind: type[BaseException], *, seconds: float) -> None:
     """Report a loop for some seconds from now."""
     report = FailingLoop(socket.gethostname(), os.getpid(), what, kind.__name__)
     _publish(cell, f"{what} keeps failing", report.encode(), prefix=FAILING_LOOP_PREFIX, seconds=seconds)
 
 
-def report_wrong_clock(cell: Cell) -> None:
+def report_wrong_clock(cell: Client) -> None:
     """From now on, report this machine's clock while it is wrong. A plain client writes nothing by itself."""
     _clock_reporters.add(cell)
     renew_clock_report(cell)
 
 
-def renew_clock_report(cell: Cell) -> None:
+def renew_clock_report(cell: Client) -> None:
     """Keep the report of `report_wrong_clock` for `CLOCK_SHOWN_S`, if the agreed time overrules this machine's clock."""
     if cell in _clock_reporters and (error_ms := agreed_time.error_ms()):
         report = WrongClock(socket.gethostname(), round(error_ms / 1_000))
         _publish(cell, "this clock is wrong", report.encode(), prefix=WRONG_CLOCK_PREFIX, seconds=CLOCK_SHOWN_S)
 
 
-def _publish(cell: Cell, problem: str, report: bytes, *, prefix: str, seconds: float) -> None:
+def _publish(cell: Client, problem: str, report: bytes, *, prefix: str, seconds: float) -> None:
     """Keep a report in the cell for some seconds from now. A read-only client cannot."""
     if cell.read_only or cell.is_closed:
         return
@@ -68,7 +68,7 @@ def _publish(cell: Cell, problem: str, report: bytes, *, prefix: str, seconds: f
         reported("the report of a failure", Context().run(cell.run_in_background, keeping))
 
 
-async def _keep(cell: Cell, problem: str, report: bytes, *, prefix: str) -> None:
+async def _keep(cell: Client, problem: str, report: bytes, *, prefix: str) -> None:
     path, now, is_refused = prefix + cell.draw_name(), asyncio.get_running_loop().time, False
     shown_until = _shown_until[cell]
     try:
@@ -88,7 +88,7 @@ async def _keep(cell: Cell, problem: str, report: bytes, *, prefix: str) -> None
     await _withdraw(cell, path)
 
 
-async def _withdraw(cell: Cell, path: str) -> None:
+async def _withdraw(cell: Client, path: str) -> None:
     while not cell.is_closed:
         try:
             with contextlib.suppress(NoNode, NoAuth):

@@ -28,8 +28,9 @@ from synod.client._errors import Unavailable
 from synod.wire import WatcherEvent
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
     from synod.client.connection._lease import Lease
+
+    from ._client import Client
 
 RETRY_PAUSE_S: Final = 0.2
 """Pause in seconds before a retry while the cell rejects requests because it is read-only or overloaded."""
@@ -71,7 +72,7 @@ class EventQueue:
 
 
 @contextlib.contextmanager
-def event_queue(cell: Cell, *paths: str) -> Iterator[EventQueue]:
+def event_queue(cell: Client, *paths: str) -> Iterator[EventQueue]:
     """Yield an `EventQueue` for watches on these paths, and remove its watches on exit."""
     events = EventQueue()
     try:
@@ -105,7 +106,7 @@ async def shielded(closing: Coroutine[Any, Any, None]) -> None:
     await asyncio.shield(task)
 
 
-async def backoff(cell: Cell, error: SynodError) -> None:
+async def backoff(cell: Client, error: SynodError) -> None:
     """Wait until a request that failed with `error` can be retried: after a short pause, or after reconnecting.
 
     Raises:
@@ -119,7 +120,7 @@ async def backoff(cell: Cell, error: SynodError) -> None:
         await cell.wait_connected()
 
 
-async def wait_changed(cell: Cell, path: str) -> bool:
+async def wait_changed(cell: Client, path: str) -> bool:
     """Wait until the znode at `path` was changed or deleted; also returns after a failed request that may be repeated.
 
     Returns:
@@ -146,7 +147,7 @@ async def wait_changed(cell: Cell, path: str) -> bool:
     return False
 
 
-async def wait_gone(cell: Cell, path: str) -> None:
+async def wait_gone(cell: Client, path: str) -> None:
     """Wait until there is no znode at `path`.
 
     Raises:
@@ -161,7 +162,7 @@ async def wait_gone(cell: Cell, path: str) -> None:
 
 
 async def watch_for_deletion(
-    cell: Cell, path: str, czxid: int, lease: Lease, *, after_s: float = WATCH_AFTER_S
+    cell: Client, path: str, czxid: int, lease: Lease, *, after_s: float = WATCH_AFTER_S
 ) -> None:
     """End the lease if another client deletes the znode of a hold. Run this in a separate task.
 

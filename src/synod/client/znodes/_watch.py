@@ -32,7 +32,7 @@ from synod.wire import (
 )
 
 if TYPE_CHECKING:
-    from synod.client._cell import Cell
+    from ._client import Client
 
 
 class Change(NamedTuple):
@@ -69,7 +69,7 @@ class Changes:
     are serialized.
     """
 
-    def __init__(self, cell: Cell, path: str, *, children: bool) -> None:
+    def __init__(self, cell: Client, path: str, *, children: bool) -> None:
         self._cell = cell
         self._path = path
         self._children = children
@@ -167,7 +167,7 @@ class _FirstEvent:
         return self._heard
 
 
-async def _read(cell: Cell, path: str, first_event: _FirstEvent, *, children: bool) -> Change:
+async def _read(cell: Client, path: str, first_event: _FirstEvent, *, children: bool) -> Change:
     """Return the present state, and set a watch with the same request."""
     while True:
         try:
@@ -216,7 +216,7 @@ def _has_gap(last: Change, present: Change, cause: WatcherEvent | None) -> bool:
     return (present.stat.cversion - last.stat.cversion) % (1 << 32) != 1  # it wraps too, but does not skip -1
 
 
-async def _was_recreated(cell: Cell, last: Change, present: Change, zxid: int | None) -> bool:
+async def _was_recreated(cell: Client, last: Change, present: Change, zxid: int | None) -> bool:
     """Whether the znode may have been created again after the creation or deletion that has this zxid."""
     if zxid is None:
         return False

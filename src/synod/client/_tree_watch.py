@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from synod.base import SessionExpired
-from synod.client._cell import Cell, session_of
-from synod.client.protocol._watches import Watcher, set_watches
 from synod.wire import EVENT_NONE, WATCH_PERSISTENT_RECURSIVE, AddWatch, WatcherEvent
+
+from ._cell import Cell, session_of
+from .protocol._watches import Watcher, set_watches
 
 
 async def watch_tree(cell: Cell, path: str, watcher: Watcher) -> None:

@@ -15,10 +15,11 @@ from __future__ import annotations
 import contextlib
 
 from synod.base import NoAuth
-from synod.client._cell import Cell, session_of
-from synod.client._errors import Unavailable
-from synod.client.connection._copies import CopyAge
 from synod.wire import Stat
+
+from ._cell import Cell, session_of
+from ._errors import Unavailable
+from .connection._copies import CopyAge
 
 
 async def barrier(cell: Cell) -> None:

@@ -8,8 +8,9 @@ the `pzxid` that a limited user could set, so callers poll.
 from __future__ import annotations
 
 from synod.base import NoNode
-from synod.client._cell import SYNOD_MARKER_PATH, Cell
 from synod.wire import Exists, Stat, take_stat
+
+from ._cell import SYNOD_MARKER_PATH, Cell
 
 
 def has_logins(cell: Cell) -> bool:
