@@ -177,3 +177,32 @@ def test_any_dialog_tells_an_unknown_outcome_from_a_rejection(open_tab, response
     dialog = page.get_by_role("dialog")
     dialog.get_by_role("button", name="Drain").click()
     dialog.get_by_role("alert").filter(has_text=re.compile(expected)).wait_for()
+
+
+@pytest.mark.parametrize("is_rollback", [False, True], ids=["change", "rollback"])
+def test_publishing_works_again_after_the_operator_has_seen_a_newer_version(bank, open_tab, is_rollback):
+    def published():
+        return json.loads(bank.client.get(SETTINGS)[0])["values"]
+
+    bank.publish(fee=5, banner="old")
+    bank.publish(fee=1)
+    page = open_tab("#settings")
+    if is_rollback:
+        page.get_by_text("History").click()
+        page.get_by_role("button", name="Roll back…").first.click()
+    else:
+        change_fee(page, "5")
+    dialog = page.get_by_role("dialog")
+    validate, confirm = (dialog.get_by_role("button", name=name) for name in ("Validate", "Publish"))
+    validate.click()
+    confirm.wait_for()
+    bank.publish(banner="sale")
+    confirm.click()
+    dialog.get_by_role("alert").get_by_text("Nothing was published").wait_for()
+    assert published() == {"fee": 1, "banner": "sale"}
+
+    validate.click()
+    dialog.get_by_role("status").get_by_text('banner: "old" → "sale"').wait_for()
+    confirm.click()
+    dialog.wait_for(state="detached")
+    assert published() == {"fee": 5, "banner": "old" if is_rollback else "sale"}

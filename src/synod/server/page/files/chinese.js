@@ -88,6 +88,7 @@ export const CHINESE = {
   "Roll back…": "回滚…",
   "Validate": "校验",
   "Publish": "发布",
+  "Version {0} was published by {1} after you opened this dialog.": "打开此对话框之后，{1} 发布了版本 {0}。",
   "default": "默认值",
   "Name": "名称",
   "Value, as JSON or text": "值（JSON 或文本）",

@@ -1,5 +1,5 @@
 /* The Settings tab. */
-import { operate } from "./api.js";
+import { fetched, operate } from "./api.js";
 import { ask } from "./dialog.js";
 import { code, h, keep, quoted } from "./dom.js";
 import { since } from "./format.js";
@@ -41,23 +41,40 @@ const judged = (s, answer) => [
       : t("{0} instances will use the change as soon as you publish it.", s.instances.length)),
 ];
 
+const authorOf = (v) => (v.by === "an operator" ? t("an operator") : v.by);
+
+const publishedMeanwhile = (v) => [
+  h("span.look", {}, t("Version {0} was published by {1} after you opened this dialog.", v.version, authorOf(v))),
+  differences(v),
+];
+
+/** `asked` makes the request from the form. Publishing succeeds only on top of the version that the validation has shown. */
+const askToPublish = (s, title, effect, asked, fields) => {
+  const path = pathInCell(s);
+  let seen;
+  const validate = async (form) => {
+    const answer = await operate("settings", { path, ...asked(form), only_try: true });
+    const d = await fetched("settings");
+    const latest = withNested(d.settings, d).find((other) => pathInCell(other) === path) ?? s;
+    seen = latest.now.version;
+    const newer = latest.history.filter((v) => v.version > s.now.version).reverse();
+    return [...newer.map(publishedMeanwhile), ...judged(latest, answer)];
+  };
+  ask(title, [effect], "Publish", (why, form) => operate("settings", { path, ...asked(form), seen, why }), fields, validate);
+};
+
 const changeSetting = (s, name, value, where) => {
   const field = (label, props) => h("label.small", {}, label, h("input", props));
   const asked = (form) => {
-    const change = {
-      path: pathInCell(s),
-      seen: s.now.version,
-      environment: form.get("environment"),
-      force: form.has("force"),
-    };
+    const change = { environment: form.get("environment"), force: form.has("force") };
     if (form.get("reset")) return { ...change, reset: [form.get("name")] };
     return { ...change, typed: { [form.get("name")]: form.get("value") } };
   };
-  ask(
+  askToPublish(
+    s,
     t("Change {0}?", code(pathInCell(s))),
-    [t("A running instance validates the value first. A rejected value is not published.")],
-    "Publish",
-    (why, form) => operate("settings", { ...asked(form), why }),
+    t("A running instance validates the value first. A rejected value is not published."),
+    asked,
     [
       field(t("Name"), { name: "name", value: name, required: true, autocomplete: "off" }),
       field(t("Value, as JSON or text"), { name: "value", value: typedAs(value), autocomplete: "off" }),
@@ -70,7 +87,6 @@ const changeSetting = (s, name, value, where) => {
         t("Force: allow a name that no instance knows"),
       ),
     ],
-    async (form) => judged(s, await operate("settings", { ...asked(form), only_try: true })),
   );
 };
 
@@ -85,17 +101,14 @@ const isJson = (text) => {
   }
 };
 
-const backTo = (s, v) => {
-  const asked = { path: pathInCell(s), back: v.version, seen: s.now.version };
-  ask(
+const backTo = (s, v) =>
+  askToPublish(
+    s,
     t("Roll back {1} to version {0}?", v.version, code(pathInCell(s))),
-    [t("The values of that version are published again as a new version.")],
-    "Publish",
-    (why) => operate("settings", { ...asked, why }),
+    t("The values of that version are published again as a new version."),
+    () => ({ back: v.version }),
     [],
-    async () => judged(s, await operate("settings", { ...asked, only_try: true })),
   );
-};
 
 /** A default, or the reason why it is not shown. */
 const defaultOf = (field) => {
@@ -175,7 +188,7 @@ const history = (s) =>
               h(
                 "span.quiet",
                 {},
-                v.by,
+                authorOf(v),
                 " ",
                 Date.parse(v.at) ? [" · ", t("{0} ago", since(Date.parse(v.at), true))] : v.at,
               ),
