@@ -206,3 +206,38 @@ def test_publishing_works_again_after_the_operator_has_seen_a_newer_version(bank
     confirm.click()
     dialog.wait_for(state="detached")
     assert published() == {"fee": 5, "banner": "old" if is_rollback else "sale"}
+
+
+def test_a_filter_finds_records_or_says_what_it_understands(open_tab):
+    page = open_tab("#state")
+
+    def wait_for_only(key):
+        page.locator("tr.key:only-child", has_text=key).wait_for()
+
+    name, balance = (page.get_by_label(f"Filter by {column}") for column in ("name", "balance"))
+    balance.fill(">=1,000")
+    wait_for_only("/accounts/bob")
+    balance.fill("")
+    name.fill("ann ")
+    wait_for_only("/accounts/ann")
+    balance.fill("!=100")
+    page.get_by_text("No record that you may read matches.").wait_for()
+    name.fill("b")
+    wait_for_only("/accounts/bob")
+    balance.fill("=>1k")
+    page.get_by_text("A comparison starts with =, !=, <, <=, > or >=.").wait_for()
+
+    name.fill("")
+    balance.fill("")
+    page.get_by_role("searchbox").fill(" /accounts/an ")
+    wait_for_only("/accounts/ann")
+
+
+def test_a_search_of_the_tree_finds_paths_or_says_that_none_matches(open_tab):
+    page = open_tab("#tree")
+    page.get_by_role("searchbox").fill("nowhere")
+    note = page.get_by_text("No path that you may read contains this text.")
+    note.wait_for()
+    page.get_by_role("searchbox").fill("bank/trials ")
+    page.get_by_role("button", name=f"{SETTINGS}/trials").first.wait_for()
+    assert note.is_hidden()

@@ -25,7 +25,8 @@ WHOLE: Final = ""
 
 _NAME: Final = re.compile(r'\s*[{,]\s*("(?:[^"\\]|\\.)*")\s*:\s*')
 _NUMBER: Final = re.compile(r"[-+]?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,4})?")
-_COMPARISON: Final = re.compile(r"(<=|>=|[<>=])\s*(.*)", re.DOTALL)
+_GROUPED_NUMBER: Final = re.compile(r"[-+]?[1-9][0-9]{0,2}(,[0-9]{3})+(\.[0-9]+)?")
+_COMPARISON: Final = re.compile(r"(!=|<=|>=|[<>=])\s*(.*)", re.DOTALL)
 _OPERATORS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "=": operator.eq,
     "<": operator.lt,
@@ -91,9 +92,16 @@ def passes(cells: Mapping[str, Cell], filters: Mapping[str, str]) -> bool:
 def _fits(cell: Cell, wanted: str) -> bool:
     text, kind = cell
     if (comparison := _COMPARISON.fullmatch(wanted)) is None:
-        return wanted.casefold() in text.casefold()
-    sign, bound = comparison.groups()
+        return _as_stored(wanted, text).casefold() in text.casefold()
+    sign, bound = comparison[1], _as_stored(comparison[2], text)
+    if sign == "!=":
+        return not _fits(cell, f"={bound}")
     if _NUMBER.fullmatch(text) and _NUMBER.fullmatch(bound):
         return _OPERATORS[sign](Decimal(text), Decimal(bound))
     is_ordered = kind != "json" and text != "null" and not _NUMBER.fullmatch(bound)  # such as a date
     return kind != "missing" and (sign == "=" or is_ordered) and _OPERATORS[sign](text, bound)
+
+
+def _as_stored(wanted: str, text: str) -> str:
+    """Remove the commas of a number such as `1,000`, unless the cell's text is not a number."""
+    return wanted.replace(",", "") if _GROUPED_NUMBER.fullmatch(wanted) and _NUMBER.fullmatch(text) else wanted

@@ -39,7 +39,7 @@ export const search = (hint) =>
     "aria-label": t(hint),
     value: view.filter,
     oninput: (e) => {
-      view.filter = e.target.value;
+      view.filter = e.target.value.trim();
       view.refresh();
     },
   });

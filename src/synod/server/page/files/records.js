@@ -34,7 +34,7 @@ const filterField = (props, apply) =>
   h("input", {
     ...props,
     oninput: ({ target }) => {
-      apply(target.value);
+      apply(target.value.trim());
       [cursors, chosen] = [[], null];
       clearTimeout(typing);
       typing = setTimeout(view.refresh, TYPING_MS);
@@ -133,7 +133,12 @@ export const records = () => {
     keep(head, [[owner, number, columns]], () => 0, headRow);
     keep(rows, keys.map((row) => ({ ...row, isChosen: row.key === d.found?.key })), (row) => row.key, keyRow);
     empty.hidden = keys.length > 0;
-    empty.textContent = t(next || cursors.length ? "No match on this page." : "No record that you may read matches.");
+    empty.textContent = [
+      t(next || cursors.length ? "No match on this page." : "No record that you may read matches."),
+      [...filters.values()].some(Boolean)
+        ? t("A comparison starts with =, !=, <, <=, > or >=. It is case-sensitive, and needs numbers such as 1500 or 0.5.")
+        : "",
+    ].join(" ");
     keep(pages, next || cursors.length || found_ms ? [[cursors, next, searched, found_ms]] : [], () => 0, pager);
     hint.textContent = [
       t("Click a record to see or edit its data."),

@@ -15,7 +15,7 @@ export const treeTab = {
       value = h(".sheet"),
       up = h("p.small"),
       more = h("p.pad.small.quiet"),
-      none = h("p.none", { hidden: true }, t("no children"));
+      none = h("p.none", { hidden: true });
     main.append(
       heading(
         t("Tree"),
@@ -39,7 +39,9 @@ export const treeTab = {
         h("span.small.quiet", {}, count ? t(count === 1 ? "1 child" : "{0} children", count.toLocaleString("en")) : ""),
       );
     return (d) => {
-      value.hidden = up.hidden = none.hidden = Boolean(d.paths);
+      value.hidden = up.hidden = Boolean(d.paths);
+      none.hidden = (d.paths ?? d.children).length > 0;
+      none.textContent = t(d.paths ? "No path that you may read contains this text." : "no children");
       more.hidden = !d.more;
       more.textContent = d.paths
         ? t("There are more results. Type more of the path.")
@@ -72,7 +74,6 @@ export const treeTab = {
         (c) => d.path + "/" + c.name,
         (c) => row((d.path === "/" ? "" : d.path) + "/" + c.name, c.name, c.children),
       );
-      none.hidden = d.children.length > 0;
       keep(
         value,
         [
