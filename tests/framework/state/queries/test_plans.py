@@ -22,7 +22,7 @@ from synod.framework.state.queries import (
     count_groups,
     select,
 )
-from synod.framework.state.queries._path_sql import Plan
+from synod.framework.state.queries._index_search import Plan
 from synod.framework.state.queries._paths import paths_of
 
 SIZE = 240

@@ -15,7 +15,8 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from ._path_sql import Plan, is_broad, size
+from ._count_sql import is_broad, size
+from ._index_search import Plan
 from ._paths import Path
 from ._selection import Selection
 from ._view_query import Query, Views

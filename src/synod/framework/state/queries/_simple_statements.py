@@ -9,7 +9,9 @@ import copy
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from ._path_sql import Plan, Window, number_of, records
+from ._count_sql import number_of
+from ._index_search import Plan
+from ._page_sql import Window, records
 from ._paths import paths_of
 from ._selection import Selection
 from ._view_query import Index, Query
