@@ -1,27 +1,26 @@
-"""Decides what a write saves when its response begins. The first row that matches applies.
+"""Decides two things when the response to a write begins: whether its changes are saved, and whether the response is stored.
 
-    response                                            changes      stored for a retry with its Idempotency-Key
-    --------------------------------------------------  -----------  -------------------------------------------
-    500, after an error of synod ***                    discarded    nothing; synod's own response replaces it
-    below 400, but the view has rejected it ** ***      discarded    the response *, except for 301, 307 and 308
-    301, 307 or 308 of a view, without a change         (none)       nothing
-    result of a keyed function, without a change        (none)       nothing
-    below 400, and the view has not raised              saved        the response *
-    any other, after `Run.save`                         discarded    the response *
-    4xx, after a keyed function's separate change **    discarded    the response *
-    4xx of a transaction that has read state **         discarded    the response, or a substitute for a large one
-    any other                                           discarded    nothing
+**The changes are saved if the request has succeeded**: its status is below 400, and its view has not raised an exception.
 
-    *   For a stream, only that it began. A successful stream is saved again before its last byte.
-    **  Except 401, 408, 423, 425 and 429, which ask for a retry.
-    *** An exception handler or middleware may hide the view's exception behind a status below 400. The status that the
-        exception stands for then counts (`_view_failure`). A redirect that the view raises is a response, not a failure.
+An exception handler or middleware can hide the view's exception behind a status below 400, such as a redirect to a form. The status
+that the exception stands for then counts (`_view_failure`). A redirect that the view raises is a response, not a failure.
 
-A redirect is not stored so that the client can follow it with the same `Idempotency-Key`. A handler that rejects a request
-may have undone its calls, as with a refund. If it ran again, it would take the stored result of the debit for a payment.
-A transaction's rejection is final because a delayed attempt could otherwise succeed after the client was told no.
-So is a rejection behind a status below 400, which no client repeats on purpose.
-After a server error, the retry has to run to finish the request.
+**A response is stored if the request must not run again.** A retry with the same `Idempotency-Key` then gets the stored response.
+Without that header, nothing is stored.
+
+    the request has                                                         a retry
+    ----------------------------------------------------------------------  ------------------------
+    succeeded                                                               gets the stored response
+    succeeded without a change, as a 301, 307 or 308                        runs again
+    succeeded without a change, as the call of a keyed function             runs again
+    failed                                                                  runs again
+    failed after `Run.save`                                                 gets the stored response
+    failed with a final rejection (see `_is_final_failure`)                 gets the stored response
+
+The redirects are not stored so that the client can follow them with the same `Idempotency-Key`. Of a stream, only the fact that it
+began is stored, and its changes are saved again before its last byte. Of a transaction's large rejection, a substitute is stored.
+
+If an error of synod has caused a 500, synod's own response replaces the application's, because it says whether a retry is safe.
 """
 
 from __future__ import annotations
@@ -33,6 +32,7 @@ REPEAT_ELSEWHERE: Final = (301, 307, 308)
 """Redirects that a router sends without calling a handler, such as for a trailing slash."""
 
 _TRY_LATER: Final = (401, 408, 423, 425, 429)
+"""Statuses below 500 that ask for a retry, and so are no rejection."""
 
 
 class Decision(Enum):
@@ -42,11 +42,11 @@ class Decision(Enum):
     SAVE_AND_STORE = auto()
     DISCARD = auto()
     DISCARD_AND_STORE = auto()
-    REPLACE = auto()
+    REPLACE = auto()  # discard the changes, and send synod's own response
 
 
 class Facts(Protocol):
-    """What a request has done. These are properties because finding a change is costly, and few rows need it."""
+    """What a request has done. These are properties because finding a change is costly, and few decisions need it."""
 
     @property
     def is_call(self) -> bool:
@@ -82,22 +82,42 @@ class Facts(Protocol):
 
 
 def decide(status: int, facts: Facts, *, has_idempotency_key: bool) -> Decision:
-    """Apply the table."""
-    looks_answered = False
-    if status < 400 and (raised := facts.raised_status):
-        looks_answered, status = status not in REPEAT_ELSEWHERE, raised
+    """Return what happens to a write whose response has this status."""
+    is_failure_hidden = False
+    if status < 400 and (raised_status := facts.raised_status):
+        is_failure_hidden = status not in REPEAT_ELSEWHERE  # a client that follows such a redirect repeats the request
+        status = raised_status
+
     if status < 400:
-        return Decision.SAVE_AND_STORE if has_idempotency_key and not _may_run_again(status, facts) else Decision.SAVE
+        if has_idempotency_key and not _may_run_again(status, facts):
+            return Decision.SAVE_AND_STORE
+        return Decision.SAVE
     if status == 500 and facts.has_failed:
         return Decision.REPLACE
-    is_rejection = status < 500 and status not in _TRY_LATER
-    is_final = facts.has_saved or (
-        is_rejection and (looks_answered or facts.has_changed_others or facts.is_transaction_result)
-    )
-    return Decision.DISCARD_AND_STORE if has_idempotency_key and is_final else Decision.DISCARD
+    if has_idempotency_key and _is_final_failure(status, facts, is_hidden=is_failure_hidden):
+        return Decision.DISCARD_AND_STORE
+    return Decision.DISCARD
 
 
 def _may_run_again(status: int, facts: Facts) -> bool:
+    """Return whether a successful request needs no stored response."""
     if status in REPEAT_ELSEWHERE:
         return not (facts.has_saved or facts.has_changes)
-    return facts.is_call and not (facts.has_saved or facts.has_written or facts.has_changed_others or facts.has_changes)
+    if facts.is_call:
+        return not (facts.has_saved or facts.has_written or facts.has_changed_others or facts.has_changes)
+    return False
+
+
+def _is_final_failure(status: int, facts: Facts, *, is_hidden: bool) -> bool:
+    """Return whether a retry must get this failure again, instead of running the handler."""
+    if facts.has_saved:
+        return True  # a second run would repeat the part that is saved
+    is_rejection = status < 500 and status not in _TRY_LATER
+    if not is_rejection:
+        return False  # the retry has to run, to finish the request
+    if is_hidden:
+        return True  # the client has seen a status below 400, so it does not repeat the request on purpose
+    # A handler that rejects a request may have undone its calls, as with a refund. If it ran again, it would take the stored
+    # result of the debit for a payment. After a transaction's rejection, a delayed attempt could succeed although the client
+    # was told no.
+    return facts.has_changed_others or facts.is_transaction_result
