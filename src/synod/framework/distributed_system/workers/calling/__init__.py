@@ -3,7 +3,8 @@
 A request passes these modules in this order:
 
     `_call`          checks and encodes the request, in the caller's thread or task
-    `_attempts`      its deadline, and when it is repeated
+    `_sender`        what the requests of one system share
+    `_attempts`      tries workers until the deadline. `_repetition` decides whether the request may run twice
     `_key_line`      a write waits for this caller's earlier writes to the key
     `_pools`         has a pool for each operation
     `_pool`          finds a free slot, or lets the request wait for one
@@ -15,10 +16,10 @@ A request passes these modules in this order:
 
 from __future__ import annotations
 
-from ._attempts import Sender
 from ._call import Call, prepare_call
 from ._known_worker import KnownWorker
 from ._pools import Pools
+from ._sender import Sender
 from ._typed_outcome import typed_outcome
 
 __all__ = ["Call", "KnownWorker", "Pools", "Sender", "prepare_call", "typed_outcome"]

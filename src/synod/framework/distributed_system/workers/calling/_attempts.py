@@ -1,32 +1,34 @@
-"""Sends one request until it has an outcome. Start with `Attempts._try_workers`.
+"""Sends one request to workers until it has an outcome.
 
-    the attempt ends because                       an idempotent request        another request
-    ---------------------------------------------  ---------------------------  ------------------------
-    the worker fails or declines before the start  goes to another worker       goes to another worker
-    the worker or its lock is lost after that      is repeated, but only once   `NodeLost` or `LockLost`
-    the handler raises an exception                `HandlerFailed`              `HandlerFailed`
-    the key stays locked                           a false outcome              a false outcome
+An *attempt* offers the request to one worker. It begins with a `Claim` of one of that worker's slots, each of which runs one handler.
 
-By default, a read is idempotent until its handler asks to save (see `SavePermit`). The handler of a nested read asks through the
-handlers that wait for it. A nested write counts as a save, and so does a nested read with `idempotent=False`.
-
-The request itself may be what crashed its worker. With one repetition, it crashes at most two workers.
+    the attempt ends because                               the request then
+    -----------------------------------------------------  -------------------------------------------------
+    the handler returns                                    has its outcome
+    the handler raises an exception                        raises `HandlerFailed`
+    the key stays locked                                   has a false outcome, which says that it did not run
+    the worker fails or declines before the start          goes to another worker
+    a write has got its lock, but its slot is taken        may *move* to an idle worker (see `common._decisions`)
+    the worker or the lock is lost after the start         is repeated or raises an error, as `_repetition` decides
 
 `NotApplied` and a false outcome promise that no handler ran. So once an attempt may have run, its error replaces both.
+
+Two limits apply. The call's `timeout` covers everything. `lock_timeout` is used up only while the request waits for its key, in
+all attempts together.
+
+Start with `Attempts.run`. Each of the methods after it is one level deeper: the key's line, all attempts, and one attempt.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
-import weakref
 from collections import Counter
 from typing import Final
 
 from synod.base import NotApplied, OutcomeUnknown, UserError
-from synod.framework.balance import NoEndpoint, Outcome
-from synod.framework.distributed_system.nodes import HandlerFailed, LockLost, NodeLost, OperationTimeout
+from synod.framework.balance import NoEndpoint
+from synod.framework.distributed_system.nodes import HandlerFailed, OperationTimeout
 from synod.framework.distributed_system.requests import RequestOutcome
 from synod.framework.distributed_system.workers.common import (
     RESULT_HEAD,
@@ -42,78 +44,202 @@ from synod.framework.key_locks import key_bytes
 
 from ._call import Call
 from ._claim import Claim, Declined, WorkerFailed
-from ._key_line import KeyLine
+from ._key_line import KeyLine, KeyLines
 from ._known_worker import KnownWorker
 from ._pool import NoWorker, Pool, Rerouted
 from ._pools import Pools
+from ._repetition import Repetition, lost_lock, lost_worker
 
 _LOCK_WAIT_SHARE: Final = 0.9
-"""Of the time that is left, so that a locked key gives a false outcome before the timeout raises an error."""
-
-
-class Sender:
-    """What the requests of one system share.
-
-    Attributes:
-        requests: how many requests each worker was sent, by its label.
-    """
-
-    def __init__(self, pools: Pools) -> None:
-        self.pools = pools
-        self.requests: Counter[str] = Counter()
-        self._key_lines: weakref.WeakValueDictionary[bytes, KeyLine] = weakref.WeakValueDictionary()
-
-    def line_of(self, key: bytes) -> KeyLine:
-        """Return the line of this system's writes to a key."""
-        return self._key_lines.setdefault(key, KeyLine())
-
-    async def send(self, call: Call) -> RequestOutcome:
-        """Return the outcome of a request, or raise one of the errors of `process_request`."""
-        now = asyncio.get_running_loop().time
-        began = now()
-        pool = self.pools.by_operation.get(call.head.path, self.pools.default)
-        # A caller can also give up by cancellation, as in `wait_for`. The others will probably do so after the same time.
-        expected_s = pool.canceled_after_s if began < pool.canceled_until else math.inf
-        patience = Patience(began, call.timeout or expected_s, outage_s=call.timeout or 0.0)
-        try:
-            return await Attempts(self, pool, call, patience).run()
-        except asyncio.CancelledError:
-            pool.canceled_after_s = now() - began
-            pool.canceled_until = now() + 2 * pool.canceled_after_s
-            raise
+"""The share of the remaining timeout that a request may wait for its key. So a locked key gives a false outcome, and no error."""
 
 
 class Attempts:
-    """The attempts of one request."""
+    """The attempts of one request.
 
-    def __init__(self, sender: Sender, pool: Pool, call: Call, patience: Patience) -> None:
-        self._sender, self._pool, self._call, self._patience = sender, pool, call, patience
+    Args:
+        call: the request.
+        patience: how long its caller is expected to wait.
+        pool: the workers that have its operation.
+        pools: all pools of the system. The right one can change while the request waits, as workers come and go.
+        key_lines: where the system's writes wait for each other.
+        requests: counts the requests that each worker was sent.
+    """
+
+    def __init__(
+        self, call: Call, patience: Patience, pool: Pool, pools: Pools, key_lines: KeyLines, requests: Counter[str]
+    ) -> None:
+        self._call = call
+        self._patience = patience
+        self._pool = pool
+        self._pools = pools
+        self._key_lines = key_lines
+        self._requests = requests
         self._now = asyncio.get_running_loop().time
         self._key = None if call.head.key is None else key_bytes(call.head.key)
-        self._lock_wait_s = call.head.lock_wait_s  # what is left of it. Only the waits for the key use it up
-        self._claim: Claim | None = None
-        self._loss: OutcomeUnknown | None = None  # of an earlier attempt that may have run
-        self._has_saved = False
+        self._repetition = Repetition(call)
+        self._claim: Claim | None = None  # of the current attempt
+        self._lock_wait_left_s = call.head.lock_wait_s
         self._moves = 0
-        self._keep_slot_s = 0.0
+        self._keep_slot_s = 0.0  # how long the next attempt may keep its slot while it waits for the lock
 
     async def run(self) -> RequestOutcome:
         """Return the outcome, or raise an error that says whether a handler may have run."""
         try:
             async with asyncio.timeout(self._call.timeout):
-                outcome = await self._in_turn()
+                outcome = await self._send_in_turn()
         except TimeoutError:
             raise self._timeout_error() from None
         except NotApplied as error:
-            if self._loss is None:
+            if self._repetition.loss is None:
                 raise
-            raise self._loss from error
-        if not outcome and self._loss is not None:
-            self._loss.add_note("The request was not repeated, because its key stayed locked.")
-            raise self._loss
+            raise self._repetition.loss from error
+        if not outcome and self._repetition.loss is not None:
+            self._repetition.loss.add_note("The request was not repeated, because its key stayed locked.")
+            raise self._repetition.loss
         return outcome
 
+    async def _send_in_turn(self) -> RequestOutcome:
+        """Send the request. A write first waits for this system's earlier writes to its key."""
+        call, head = self._call, self._call.head
+        if call.permit is not None and (head.is_write or call.idempotent is False):
+            await call.permit.require()  # for the handler that sends it, such a request counts as a save
+        if head.key is None or not head.is_write:
+            return await self._try_workers(key_line=None)
+        if call.parent is not None:
+            # A write that a handler sends skips the line, because an earlier write may need that handler's slot.
+            with call.parent.locks.waiting_for(head.key, self):
+                return await self._try_workers(key_line=None)
+
+        key_line = self._key_lines.line_of(key_bytes(head.key))
+        wait_s = self._allowed_lock_wait_s()
+        busy_before_s = key_line.busy_s()
+        if not await key_line.take_turn(self._patience, wait_s):
+            reason = f"earlier writes of this process to the key did not finish within {wait_s:.3g} s"
+            return RequestOutcome(handled=False, reason=reason)
+        self._lock_wait_left_s -= key_line.busy_s() - busy_before_s
+        try:
+            return await self._try_workers(key_line)
+        finally:
+            key_line.end_turn()
+
+    async def _try_workers(self, key_line: KeyLine | None) -> RequestOutcome:
+        """Make attempts until one gives an outcome. After a failed attempt, the request is the first to get a slot."""
+        is_first_in_line = False
+        while True:
+            claim = await self._claim_slot(is_first_in_line=is_first_in_line)
+            try:
+                if key_line is None:
+                    outcome = await self._attempt(claim)
+                else:
+                    with key_line.at_worker():
+                        outcome = await self._attempt(claim)
+            finally:
+                claim.close()
+            if outcome is not None:
+                return outcome
+            self._claim = None
+            is_first_in_line = True
+
+    async def _claim_slot(self, *, is_first_in_line: bool) -> Claim:
+        """Wait for a slot of a worker that has the request's operation.
+
+        Raises:
+            NoEndpoint: there is no such worker.
+        """
+        call, path, missing = self._call, self._call.head.path, self._pools.missing
+        patience = None if call.tries_once else self._patience
+        while self._claim is None:
+            pool = self._pool = self._pools.by_operation.get(path, self._pool)
+            missing.waiting[self] = path  # so that operators learn of an operation that no worker has
+            try:
+                self._claim = await pool.claim(self._key, patience, call.parent, is_first=is_first_in_line)
+            except Rerouted:
+                pass  # another pool has the operation now
+            except NoWorker:
+                if self._pools.by_operation.get(path, pool) is pool:
+                    raise NoEndpoint(f"the request was not applied, because {pool.obstacle(path)}") from None
+            finally:
+                del missing.waiting[self]
+                if self._claim is None:
+                    missing.note_request(path)
+        return self._claim
+
+    async def _attempt(self, claim: Claim) -> RequestOutcome | None:
+        """Run the request in a claimed slot. Return its outcome, or None if it needs another attempt."""
+        worker = claim.worker
+        if worker.entry.revision:
+            asks_to_save = self._repetition.must_ask_to_save()
+        else:
+            await self._prepare_for_previous_release(worker)
+            asks_to_save = False
+        head = self._call.head._replace(
+            lock_wait_s=self._allowed_lock_wait_s(), keep_slot_s=self._keep_slot_s, asks_to_save=asks_to_save
+        )
+        try:
+            claim.send_head(head)
+            if head.is_write:
+                frame = await self._wait_for_lock(claim)
+                if frame.kind is Kind.LOCKED:
+                    return RequestOutcome(handled=False, reason=frame.reason or self._why_still_locked())
+                if frame.kind is Kind.FULL:
+                    return None
+            last_frame = await claim.run(self._call.value, self._repetition.allow_save)
+            return self._outcome_of(last_frame, worker)
+        except asyncio.CancelledError:
+            if asks_to_save and claim.may_have_started:  # the handler keeps running, and nobody would respond to it
+                with contextlib.suppress(OutcomeUnknown):
+                    await self._repetition.allow_save()
+                    claim.allow_saving()
+            raise
+        except WorkerFailed as failure:
+            if not (isinstance(failure, Declined) and failure.is_healthy):
+                self._pool.note_failure(worker, failure)
+            if claim.may_have_started:
+                self._repeat_or_raise(lost_worker(worker, failure), worker)
+            return None
+        finally:
+            if claim.may_have_started:
+                self._requests[worker.label] += 1
+
+    async def _prepare_for_previous_release(self, worker: KnownWorker) -> None:
+        """Do what a worker of 0.11.0 needs. It converts no values, and does not ask before it saves."""
+        if why_not_plain := self._call.head.not_plain:  # its handler would get the JSON form of the value
+            raise UserError(
+                f"{why_not_plain} For other types, upgrade synod on the worker {worker.label}. The request was not applied."
+            )
+        if self._call.permit is not None:
+            await self._call.permit.require()
+
+    def _outcome_of(self, last_frame: Frame, worker: KnownWorker) -> RequestOutcome | None:
+        """Return the outcome of a handler that has run, or None if the request is repeated."""
+        if last_frame.kind is Kind.RESULT:
+            token, duration_s = RESULT_HEAD.unpack_from(last_frame.payload)
+            worker.durations_s.append(duration_s)
+            self._pool.note_handler_success(worker)
+            payload = last_frame.payload[RESULT_HEAD.size :]
+            value = decode_value(payload) if self._call.returns is None else payload
+            return RequestOutcome(handled=True, value=value, node=worker.label, fencing_token=token or None)
+        if last_frame.kind is Kind.FAILED:
+            failure = Failure.decode(last_frame.payload)
+            if failure.is_refusal:
+                raise UserError(failure.message)
+            self._pool.note_handler_failure(worker, failure)
+            raise HandlerFailed(worker.label, tuple(failure.type_names), failure.message, failure.traceback)
+        assert last_frame.kind is Kind.LOCK_LOST
+        self._repeat_or_raise(lost_lock(worker, self._call.head.key), worker)
+        return None
+
+    def _repeat_or_raise(self, loss: OutcomeUnknown, worker: KnownWorker) -> None:
+        """Raise the error of a lost attempt, or else give the repetition a new wait for the key."""
+        self._repetition.note_loss(loss)
+        if self._call.tries_once:
+            self._lock_wait_left_s = 0.0
+        else:  # the lost worker keeps the key until its session ends, which may take longer than `lock_timeout`
+            self._lock_wait_left_s = max(self._call.head.lock_wait_s, worker.patience_s)
+
     def _timeout_error(self) -> Exception:
+        """Return the error for an expired timeout, which depends on how far the request has got."""
         seconds, head, claim = self._call.timeout, self._call.head, self._claim
         if claim is not None and claim.may_have_started:
             rest = f"It keeps the lock on {head.key!r} until it ends, and may still save." if head.is_write else ""
@@ -121,195 +247,52 @@ class Attempts:
                 f"the handler on {claim.worker.label} did not finish within the timeout of {seconds:g} s, and was not "
                 f"interrupted. {rest}".rstrip()
             )
-        if self._loss is not None:
-            return self._loss
+        if self._repetition.loss is not None:
+            return self._repetition.loss
         cause = self._pool.obstacle(head.path) if claim is None else f"it still waited for the lock on {head.key!r}."
         return NotApplied(f"the request was not applied: it did not start within {seconds:g} s, because {cause}")
 
-    async def _in_turn(self) -> RequestOutcome:
-        """Let a write wait for this system's earlier writes to its key."""
-        head, parent = self._call.head, self._call.parent
-        if self._call.permit is not None and (head.is_write or self._call.idempotent is False):
-            await self._call.permit.require()
-        if head.key is None or not head.is_write:
-            return await self._try_workers(None)
-        if parent is not None:  # a nested write does not wait here, because an earlier write may need its parent's slot
-            with parent.locks.waiting_for(head.key, self):
-                return await self._try_workers(None)
-        key_line, lock_wait_s = self._sender.line_of(key_bytes(head.key)), self._limited_lock_wait_s()
-        busy_before_s = key_line.busy_s()
-        if not await key_line.take_turn(self._patience, lock_wait_s):
-            reason = f"earlier writes of this process to the key did not finish within {lock_wait_s:.3g} s"
-            return RequestOutcome(handled=False, reason=reason)
-        self._lock_wait_s -= key_line.busy_s() - busy_before_s
-        try:
-            return await self._try_workers(key_line)
-        finally:
-            key_line.end_turn()
-
-    def _limited_lock_wait_s(self, *, spent_s: float = 0.0) -> float:
-        seconds = self._lock_wait_s - spent_s
-        if self._call.timeout is not None:
-            seconds = min(seconds, _LOCK_WAIT_SHARE * (self._patience.began + self._call.timeout - self._now()))
-        return max(0.0, seconds)
-
-    async def _try_workers(self, key_line: KeyLine | None) -> RequestOutcome:
-        """Try workers until one gives a final response."""
-        call, has_waited, missing = self._call, False, self._sender.pools.missing
-        patience = None if call.tries_once else self._patience
-        while True:
-            pool = self._pool = self._sender.pools.by_operation.get(call.head.path, self._pool)
-            missing.waiting[self] = call.head.path
-            try:
-                self._claim = await pool.claim(self._key, patience, call.parent, is_first=has_waited)
-            except Rerouted:
-                continue
-            except NoWorker:
-                if self._sender.pools.by_operation.get(call.head.path, pool) is not pool:
-                    continue
-                raise NoEndpoint(f"the request was not applied, because {pool.obstacle(call.head.path)}") from None
-            finally:
-                del missing.waiting[self]
-                if self._claim is None:
-                    missing.note_request(call.head.path)
-            with contextlib.closing(self._claim), key_line.at_worker() if key_line else contextlib.nullcontext():
-                outcome = await self._try(self._claim)
-            if outcome is not None:
-                return outcome
-            self._claim, has_waited = None, True
-
-    async def _try(self, claim: Claim) -> RequestOutcome | None:
-        """Return the outcome, or None for another attempt."""
-        worker, head = claim.worker, self._call.head
-        if head.not_plain and not worker.entry.revision:  # that worker would pass the value's form to its handler
-            raise UserError(
-                f"{head.not_plain} For other types, upgrade synod on the worker {worker.label}. The request was not applied."
-            )
-        permit = self._call.permit
-        if permit is not None and not worker.entry.revision:  # 0.11.0 would not ask
-            await permit.require()
-        is_for_sender = permit is not None and not permit.is_granted
-        may_repeat_unsaved = self._call.idempotent is None and self._loss is None
-        asks = worker.entry.revision > 0 and (is_for_sender or may_repeat_unsaved)
-        try:
-            lock_wait_s = self._limited_lock_wait_s()
-            claim.send_head(head._replace(lock_wait_s=lock_wait_s, keep_slot_s=self._keep_slot_s, asks_to_save=asks))
-            if head.is_write:
-                frame = await self._wait_for_lock(claim)
-                if frame.kind is Kind.LOCKED:
-                    return RequestOutcome(handled=False, reason=frame.reason or self._still_locked())
-                if frame.kind is Kind.FULL:
-                    return None
-            return self._outcome_of(await claim.run(self._call.value, self._before_save), worker)
-        except asyncio.CancelledError:
-            if asks and claim.may_have_started:  # the handler runs on, and can no longer ask
-                with contextlib.suppress(OutcomeUnknown):
-                    await self._before_save()
-                    claim.allow_saving()
-            raise
-        except WorkerFailed as failure:
-            if not (isinstance(failure, Declined) and failure.is_healthy):
-                self._pool.note_failure(worker, failure)
-            if claim.may_have_started:
-                self._note_loss(_lost_worker(worker, failure), worker)
-            return None
-        finally:
-            if claim.may_have_started:
-                self._sender.requests[worker.label] += 1
-
-    async def _before_save(self) -> None:
-        """Promise not to repeat the request, and let a handler that has sent it get the same promise."""
-        self._has_saved = True
-        if self._call.permit is not None:
-            try:
-                await self._call.permit.require()
-            except NotApplied as refusal:  # the nested handler has run in part
-                raise OutcomeUnknown(str(refusal)) from None
-
-    def _still_locked(self) -> str:
-        waited_s = round(self._call.head.lock_wait_s - self._lock_wait_s, 1)
-        return f"the lock on the key was not acquired within {waited_s:g} s: another handler or client holds it"
+    # -- the wait of a write for its lock ---------------------------------------------------------------
 
     async def _wait_for_lock(self, claim: Claim) -> Frame:
-        """Return READY or LOCKED. Return FULL if the write has its lock but no slot, and should move to another worker."""
+        """Wait while the worker acquires the key's lock, and return its decisive frame.
+
+        READY means that the handler can start, and LOCKED that the key did not become free in time. FULL means that the write
+        has its lock but no slot, and moves to another worker. It loses its turn for the key that way.
+        """
         began = self._now()
         try:
             while (frame := await claim.wait_for_lock()).kind is Kind.FULL:
-                if await self._should_leave(claim):
+                if await self._should_move(claim):
                     self._note_move(lost_turn_s=self._now() - began)
                     break
         except Declined as declined:
-            if declined.is_healthy:  # it had its lock, but no slot
+            if declined.is_healthy:  # the worker has given up the lock, because no slot became free
                 self._keep_slot_s = keep_slot_s(lost_turn_s=self._now() - began)
             raise
         finally:
-            self._lock_wait_s -= self._now() - began
+            self._lock_wait_left_s -= self._now() - began
         return frame
 
-    def _note_move(self, *, lost_turn_s: float) -> None:
-        self._moves += 1
-        left_s = self._limited_lock_wait_s(spent_s=lost_turn_s)
-        if is_last_resort(moves=self._moves, lost_turn_s=lost_turn_s, lock_wait_left_s=left_s):
-            self._keep_slot_s = keep_slot_s(lost_turn_s=lost_turn_s)
-
-    async def _should_leave(self, claim: Claim) -> bool:
-        """Return whether a write that has its lock but no slot should move to a slot that is free."""
+    async def _should_move(self, claim: Claim) -> bool:
+        """Return whether another slot is free. A write that a handler sends can always borrow that handler's slot."""
         has_other_slot = self._call.parent is not None or await self._pool.has_idle_worker(besides=claim.worker)
         return has_other_slot and not claim.has_unread_frame
 
-    def _outcome_of(self, last: Frame, worker: KnownWorker) -> RequestOutcome | None:
-        """Return the outcome of a handler that has run, or None if the request is repeated."""
-        if last.kind is Kind.RESULT:
-            token, duration_s = RESULT_HEAD.unpack_from(last.payload)
-            worker.durations_s.append(duration_s)
-            self._pool.note_handler_success(worker)
-            payload = last.payload[RESULT_HEAD.size :]
-            value = decode_value(payload) if self._call.returns is None else payload
-            return RequestOutcome(handled=True, value=value, node=worker.label, fencing_token=token or None)
-        if last.kind is Kind.FAILED:
-            failure = Failure.decode(last.payload)
-            if failure.is_refusal:
-                raise UserError(failure.message)
-            self._pool.note_handler_failure(worker, failure)
-            raise HandlerFailed(worker.label, tuple(failure.type_names), failure.message, failure.traceback)
-        assert last.kind is Kind.LOCK_LOST
-        lost = LockLost(
-            f"the handler on {worker.label} lost the lock on {self._call.head.key!r}. Its earlier writes were saved, "
-            f"and any later ones are refused. The lock was broken, or the worker lost contact with the cell. "
-            f"{_advice(worker)}"
-        )
-        self._note_loss(lost, worker)
-        return None
+    def _note_move(self, *, lost_turn_s: float) -> None:
+        self._moves += 1
+        left_s = self._allowed_lock_wait_s(spent_s=lost_turn_s)
+        if is_last_resort(moves=self._moves, lost_turn_s=lost_turn_s, lock_wait_left_s=left_s):
+            self._keep_slot_s = keep_slot_s(lost_turn_s=lost_turn_s)
 
-    def _note_loss(self, loss: OutcomeUnknown, worker: KnownWorker) -> None:
-        """Raise the error of an attempt that may have run, unless the request can be repeated."""
-        if self._call.idempotent is False:
-            raise loss from None
-        if self._call.idempotent is None and self._has_saved:
-            loss.add_note("The read was not repeated, because its handler had begun to save.")
-            raise loss from None
-        if self._loss is not None:
-            loss.add_note("This was the second attempt. There is no third, because the request may crash its workers.")
-            raise loss from None
-        self._loss = loss
-        # The lost worker keeps the key until its session ends, which may take longer than `lock_timeout`.
-        self._lock_wait_s = max(self._call.head.lock_wait_s, worker.patience_s) if not self._call.tries_once else 0.0
+    def _allowed_lock_wait_s(self, *, spent_s: float = 0.0) -> float:
+        """Return how long the request may still wait for its key, by both limits. `spent_s` has not been subtracted yet."""
+        seconds = self._lock_wait_left_s - spent_s
+        if self._call.timeout is not None:
+            timeout_left_s = self._patience.began + self._call.timeout - self._now()
+            seconds = min(seconds, _LOCK_WAIT_SHARE * timeout_left_s)
+        return max(0.0, seconds)
 
-
-def _lost_worker(worker: KnownWorker, failure: WorkerFailed) -> NodeLost:
-    lost = f"the worker {worker.label} {failure}, so the handler may have run, in full or in part."
-    if worker.is_closed or worker.entry.is_draining:
-        return NodeLost(lost, Outcome.BROKEN)
-    if worker.is_registered:
-        causes = (
-            "Either the network has failed, or the worker has crashed or run out of memory, which its log would show."
-        )
-        return NodeLost(f"{lost} {causes}", Outcome.BROKEN)
-    return NodeLost(f"{lost} {_advice(worker)}", Outcome.BROKEN)
-
-
-def _advice(worker: KnownWorker) -> str:
-    return (
-        f"If the handler blocks its process for about {worker.session_s:g} s, as one long call that holds the GIL "
-        "does, raise session_timeout_ms at the workers."
-    )
+    def _why_still_locked(self) -> str:
+        waited_s = round(self._call.head.lock_wait_s - self._lock_wait_left_s, 1)
+        return f"the lock on the key was not acquired within {waited_s:g} s: another handler or client holds it"

@@ -7,7 +7,7 @@ Start with the first two:
     `_channel`     a connection that carries frames
     `_values`      the encoding of a request's value, and of a result
     `_types`       the conversion of other values, by a handler's annotations or by `returns=`
-`_lines`       who is served next, also under overload
+    `_lines`       who is served next, also under overload
     `_registry`    the znodes by which callers and operators find the workers
     `_invocation`  a running handler, which is also the caller of its nested requests
 """
