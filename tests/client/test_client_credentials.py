@@ -136,13 +136,13 @@ def test_a_token_does_not_cross_the_network_in_plain_text(login: Path, monkeypat
     token.chmod(0o600)
     monkeypatch.setenv("SYNOD_USER", "app")
     monkeypatch.setenv("SYNOD_TOKEN_FILE", str(token))
-    assert synod.connect()._auth == [("digest", b"app:secret")]
+    assert synod.connect()._login.auth == [("digest", b"app:secret")]
     write(login, cell=PROD)
     with pytest.raises(ConfigError, match="refusing to send the token of app over an unencrypted connection"):
         synod.connect()
     write(login, cell="127.0.0.1:4181")
-    assert synod.connect()._auth == [("digest", b"app:secret")]
-    assert synod.connect(auth=[("digest", "other:x")])._auth == [("digest", b"other:x")]
+    assert synod.connect()._login.auth == [("digest", b"app:secret")]
+    assert synod.connect(auth=[("digest", "other:x")])._login.auth == [("digest", b"other:x")]
 
 
 def test_a_cell_on_this_machine_that_the_login_does_not_name_is_another_one(login: Path) -> None:

@@ -689,7 +689,7 @@ def test_an_ephemeral_goes_if_its_thread_gets_an_interrupt_instead_of_the_unknow
             }[method]
             with pytest.raises(Interrupted if is_interrupted else ConnectionLoss):
                 call()
-            creator.run(creator.cell._wait_clean(prefix, PATIENCE_S))
+            creator.run(creator.cell._cleanups.wait(prefix, PATIENCE_S))
             left = [f"{root}/{name}" for name in cell.children(root)]
             assert left == (others if is_interrupted else [f"{prefix}0000000000", *others])
         other.run(relay.__aexit__())
@@ -726,7 +726,7 @@ def test_an_interrupt_at_any_step_of_a_create_that_times_out_leaves_no_ephemeral
                 if not raised_at(step, partial(create, path)):
                     break
                 cell.sync()
-                cell.run(cell.cell._wait_clean(path, PATIENCE_S))
+                cell.run(cell.cell._cleanups.wait(path, PATIENCE_S))
                 assert cell.exists(path) is None, f"the znode stays after an interrupt at step {step}"
             assert step > 10
             assert cell.exists(path) is not None

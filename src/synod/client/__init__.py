@@ -1,6 +1,6 @@
 """The client of a cell, for asyncio and for threads. It also works with Apache ZooKeeper.
 
-`_cell` has the API, `Cell`. The folders are its layers, and each imports only those below it:
+`_cell` has the API, `Cell`, and `_connect` creates one. The folders are its layers, and each imports only those below it:
 
     recipes       queues, barriers, counters and caches, published as `synod.recipes`
     blocking      `BlockingCell` and the other twins for sync code
@@ -42,7 +42,8 @@ from synod.wire import (
     WatcherEvent,
 )
 
-from ._cell import Cell, SessionInfo, connect
+from ._cell import Cell, SessionInfo
+from ._connect import connect
 from ._errors import Unavailable
 from .blocking._cell import BlockingCell
 from .blocking._claim import BlockingClaim

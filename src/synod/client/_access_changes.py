@@ -15,7 +15,7 @@ from ._cell import SYNOD_MARKER_PATH, Cell
 
 def has_logins(cell: Cell) -> bool:
     """Return whether a client's cell can have users and edge sites, which both need TLS."""
-    return cell._tls is not None  # noqa: SLF001 -- this package's own class
+    return cell._login.tls is not None  # noqa: SLF001 -- this package's own class
 
 
 async def access_version(cell: Cell) -> int:

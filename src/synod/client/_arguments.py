@@ -9,10 +9,15 @@ from __future__ import annotations
 import math
 import operator
 from collections.abc import Iterable
+from typing import Final
 
-from synod.base import BadArguments, UserError
+from synod.base import SECOND, BadArguments, Micros, UserError
+from synod.wire import CREATE_CONTAINER, CREATE_EPHEMERAL, CREATE_SEQUENTIAL, CREATE_TTL, CREATE_TTL_SEQUENTIAL
 
 from .protocol._error_messages import READ_ONLY_CURE
+
+_TIMEOUT_MAX_S: Final = 1e9
+"""Maximum timeout of a request, thirty years. It stands for infinity, which no integer can hold."""
 
 
 def whole_number(value: object, what: str) -> int:
@@ -106,6 +111,30 @@ def credentials_bytes(credentials: str | bytes) -> bytes:
     if not isinstance(credentials, bytes | bytearray):
         raise BadArguments(f"credentials must be a str or bytes, got {type(credentials).__name__}")
     return bytes(credentials)
+
+
+def micros(duration_s: float) -> Micros:
+    """Return a duration in microseconds, at least 0."""
+    if not 0 <= duration_s < _TIMEOUT_MAX_S:
+        duration_s = _TIMEOUT_MAX_S if duration_s > 0 else 0
+    return int(duration_s * SECOND)
+
+
+def create_flags(*, ephemeral: bool, sequential: bool, container: bool, ttl_ms: int | None) -> int:
+    """Return the protocol's flags for the options of `Cell.create`.
+
+    Raises:
+        BadArguments: the options cannot be combined.
+    """
+    if container and (ephemeral or sequential or ttl_ms is not None):
+        raise BadArguments("container=True cannot be combined with ephemeral, sequential or ttl_ms")
+    if ttl_ms is not None:
+        if ephemeral:
+            raise BadArguments("ephemeral=True cannot be combined with ttl_ms")
+        return CREATE_TTL_SEQUENTIAL if sequential else CREATE_TTL
+    if container:
+        return CREATE_CONTAINER
+    return (CREATE_EPHEMERAL if ephemeral else 0) | (CREATE_SEQUENTIAL if sequential else 0)
 
 
 def _is_blocking(cell: object) -> bool | None:

@@ -17,8 +17,9 @@ import contextlib
 from synod.base import NoAuth
 from synod.wire import Stat
 
-from ._cell import Cell, session_of
+from ._cell import Cell
 from ._errors import Unavailable
+from ._own_clients import session_of
 from .connection._copies import CopyAge
 
 

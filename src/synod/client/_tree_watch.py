@@ -11,7 +11,8 @@ from collections.abc import Iterable
 from synod.base import SessionExpired
 from synod.wire import EVENT_NONE, WATCH_PERSISTENT_RECURSIVE, AddWatch, WatcherEvent
 
-from ._cell import Cell, session_of
+from ._cell import Cell
+from ._own_clients import session_of
 from .protocol._watches import Watcher, set_watches
 
 

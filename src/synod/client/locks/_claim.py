@@ -212,7 +212,7 @@ async def claim(
     attempt = _Attempt(cell, path, tick)
     try:
         async with asyncio.timeout(cell.timeout if limit is None else limit):
-            await cell._wait_clean(child_of(path, RUN), None)  # noqa: SLF001 -- an earlier claim may be giving back its tick
+            await cell._cleanups.wait(child_of(path, RUN), None)  # noqa: SLF001 -- an earlier claim may be giving back its tick
             return await attempt.make(known)
     except TimeoutError:
         attempt.withdraw_soon()

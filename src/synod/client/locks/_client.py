@@ -1,17 +1,19 @@
 """`LockClient`: what locks and claims need of a client beyond its znodes. `Cell` implements it, and documents each member."""
 
-# ruff: noqa: ASYNC109 - the signatures are those of `Cell`
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Protocol
 
 from synod.client.connection._lease import Lease
+from synod.client.znodes._cleanups import Cleanups
 from synod.client.znodes._client import Client
 
 
 class LockClient(Client, Protocol):
     """A client whose session can hold something."""
+
+    _cleanups: Cleanups
 
     @property
     def session_timeout_ms(self) -> int: ...
@@ -24,5 +26,3 @@ class LockClient(Client, Protocol):
     def check_open(self, what: str) -> None: ...
 
     def call_soon(self, function: Callable[[], object]) -> None: ...
-
-    async def _wait_clean(self, path: str, timeout: float | None) -> bool: ...

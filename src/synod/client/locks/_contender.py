@@ -236,7 +236,7 @@ class Contender:
 
     async def wait_for_earlier(self) -> None:
         """Wait for this client's contenders that are leaving the directory in the background."""
-        await self._cell._wait_clean(queue_of(self.directory), None)  # noqa: SLF001 -- a part of the client
+        await self._cell._cleanups.wait(queue_of(self.directory), None)  # noqa: SLF001 -- a part of the client
 
     def leave_soon_and(self, then: Callable[[], Awaitable[None]]) -> None:
         """Leave in the background, and then call `then`. `wait_for_earlier` waits for both steps."""

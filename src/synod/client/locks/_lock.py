@@ -461,7 +461,7 @@ class Lock:
         Clients that try concurrently may each see another's contender, and all give up. So each client lists the
         contenders again after leaving: the last one to leave finds the lock free, and tries again.
         """
-        await self._cell._wait_clean(queue_of(self.path), None)  # noqa: SLF001 -- an earlier `acquire` may be leaving it
+        await self._cell._cleanups.wait(queue_of(self.path), None)  # noqa: SLF001 -- an earlier `acquire` may be leaving it
         while self._hold is None:
             contender = self._new_contender()
             try:

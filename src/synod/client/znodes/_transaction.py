@@ -6,7 +6,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
 from typing import Self
 
-from synod.base import LocalProtocolError, UserError
+from synod.base import LocalProtocolError, SynodError, UserError
+from synod.client.protocol._error_messages import refused
 from synod.wire import (
     ACL,
     CREATE_EPHEMERAL,
@@ -17,6 +18,7 @@ from synod.wire import (
     Check,
     Create,
     Delete,
+    MultiResult,
     SetData,
     Stat,
 )
@@ -148,3 +150,20 @@ class Transaction:
         """Commit, unless the body raised or has committed."""
         if error is None and not self._done:
             await self.commit()
+
+
+def outcome_of(result: MultiResult) -> str | Stat | None:
+    """Return what a program gets for one change of a transaction: a path, a `Stat`, or nothing."""
+    value = result.value
+    if isinstance(value, tuple) and not isinstance(value, Stat):
+        value = value[0]  # the path of a create2; its stat is not needed
+    return value if isinstance(value, str | Stat) else None
+
+
+def not_applied(changes: Sequence[Change], index: int, code: int) -> SynodError:
+    """Return the error of a transaction whose change at `index` the cell has rejected with an error code."""
+    change = changes[index]
+    error = refused(change.op, change.path, code, size=len(getattr(change, "data", None) or b""))
+    return type(error)(
+        f"the transaction was not applied, because operation {index + 1} of {len(changes)} failed: {error}"
+    )
