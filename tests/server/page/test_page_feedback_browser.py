@@ -241,3 +241,16 @@ def test_a_search_of_the_tree_finds_paths_or_says_that_none_matches(open_tab):
     page.get_by_role("searchbox").fill("bank/trials ")
     page.get_by_role("button", name=f"{SETTINGS}/trials").first.wait_for()
     assert note.is_hidden()
+
+
+def test_a_value_is_never_converted_without_a_word(bank, open_tab):
+    page = open_tab("#state")
+    dialog = edit_record(page, "converted", balance=True)
+    dialog.get_by_role("button", name="Save").click()
+    dialog.get_by_role("alert").get_by_text("balance is true, which would be saved as 1").wait_for()
+    assert balance_of(bank, "converted") == 100
+
+    dialog.locator("textarea").fill('{"balance": "0042"}')
+    dialog.get_by_role("button", name="Save").click()
+    page.get_by_text('balance was saved as 42, not as "0042"').wait_for()
+    assert balance_of(bank, "converted") == 42

@@ -130,6 +130,21 @@ def test_no_value_and_no_digit_is_lost_unseen(synod_cell, is_live):
         state("/customers/2", "--set", '{"credit": 1.50e3}')
 
 
+def test_a_converted_value_is_reported_and_a_boolean_is_no_number(synod_cell):
+    class Rated(Customer):
+        scores: list[float] = []
+        tags: set[str] = set()
+
+    with started(model=Rated):
+        assert not set_to({"scores": [1, 2.5], "tags": [*"fedcba"]}), "an equal value was not converted"
+        before = stored()
+        said = set_to(before | {"scores": [1, True]}, code=2)
+        assert "scores[] is true, which would be saved as 1.0. Write a number. Nothing was changed." in said
+        assert stored() == before
+        assert 'email was saved as "a@b", not as "A@b"' in set_to(before | {"email": "A@b"})
+        assert not imported(before | {"scores": [True]}, "--overwrite").stderr
+
+
 @pytest.mark.parametrize("record", [{"joined": "2026-01-01T00:00:00Z"}, {"email": "A@b", "credit": 5, "home": {}}])
 def test_an_import_is_compared_as_it_would_be_stored(synod_cell, record):
     with started():

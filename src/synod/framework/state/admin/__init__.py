@@ -19,7 +19,7 @@ from ._call_admin import all_calls, drop_call, find_calls, retry_call
 from ._changes import change_keys, import_live, is_live
 from ._handoff import APPLY_S, EditTaker, submit_edit
 from ._lines import line_of, line_of_call, parse_lines, parse_state
-from ._members import distinct_warnings, review_members
+from ._members import distinct_warnings, review_conversions, review_members
 from ._offline_checks import KeyChange
 from ._restore import StateRestore, is_state_root
 
@@ -42,6 +42,7 @@ __all__ = [
     "parse_lines",
     "parse_state",
     "retry_call",
+    "review_conversions",
     "review_members",
     "state_names",
     "submit_edit",

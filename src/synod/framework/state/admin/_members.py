@@ -1,10 +1,14 @@
-"""Finds what a model would accept without a word: members that it lacks, and fields that fall back to their defaults.
+"""Finds what a model would accept without a word: members that it lacks, fields that get defaults, and converted values.
 
 a change                                     correction of a table   correction of a view   import or restore
 -------------------------------------------  ----------------------  ---------------------  -----------------
 introduces a member that no model has        is refused              warns                  warns
 and lacks a field with almost the same name  is refused              is refused             is refused
 leaves out a field that had a value          is refused              is refused             is as intended
+has a value that the model converts          warns                   is stored as given     is as intended
+and that is true or false, for a number      is refused              is stored as given     is as intended
+
+Only a running instance converts values. Without one, a record is stored as given.
 """
 
 # ruff: noqa: ANN401 -- any JSON
@@ -19,7 +23,7 @@ from functools import reduce
 from operator import getitem
 from typing import Any, Final, NamedTuple
 
-from synod.base import UserError, printable
+from synod.base import UserError, printable, shortened
 from synod.formats.state import ModelSchema, field_names, plain_parts
 from synod.framework.conversion import DETAILS_SUFFIX
 from synod.framework.state.models import EMPTY, decode
@@ -88,13 +92,42 @@ def review_members(models: Sequence[ModelSchema], key: str, old: bytes, new: byt
     return warnings
 
 
+def review_conversions(key: str, *, given: bytes, saved: bytes) -> list[str]:
+    """Return a warning for each value that a model has converted, or raise `UserError`, whose text states no outcome."""
+    warnings = []
+    for path, old, new in _conversions(decode(given), decode(saved), ()):
+        name, old_text, new_text = _named(path), _shown(old), _shown(new)
+        if isinstance(old, bool) and isinstance(new, int | float):
+            raise UserError(f"{key}: {name} is {old_text}, which would be saved as {new_text}. Write a number.")
+        warnings.append(f"{key}: {name} was saved as {new_text}, not as {old_text}")
+    return warnings
+
+
+def _conversions(given: Any, saved: Any, path: _Path) -> Iterator[tuple[_Path, Any, Any]]:
+    """Yield the path and both forms of each value that differs. 1 equals 1.0, and a set may change its order."""
+    if isinstance(given, dict) and isinstance(saved, dict):
+        for name in given:
+            if name in saved:
+                yield from _conversions(given[name], saved[name], (*path, name))
+    elif isinstance(given, list) and isinstance(saved, list) and len(given) == len(saved):
+        if sorted(map(json.dumps, given)) != sorted(map(json.dumps, saved)):
+            for index, item in enumerate(given):
+                yield from _conversions(item, saved[index], (*path, index))
+    elif given != saved or isinstance(given, bool) != isinstance(saved, bool):
+        yield path, given, saved
+
+
+def _shown(value: Any) -> str:
+    return shortened(json.dumps(value, ensure_ascii=False))
+
+
 def distinct_warnings(warnings: Iterable[str]) -> list[str]:
     """Return a bounded number of warnings, each for the first key that has it."""
     first: dict[str, str] = {}
     for warning in warnings:
         first.setdefault(warning.partition(": ")[2], warning)
     shown = [printable(warning) for warning in [*first.values()][:_SHOWN_MAX]]
-    return shown + ["further records have other fields that their models lack"] * (len(first) > _SHOWN_MAX)
+    return shown + ["further warnings are left out"] * (len(first) > _SHOWN_MAX)
 
 
 def _named(path: _Path) -> str:

@@ -163,6 +163,7 @@ export const CHINESE = {
   "Apply my change anyway": "仍然应用我的修改",
   "This record cannot be edited in a browser. Run {0}": "无法在浏览器中编辑这条记录。请运行 {0}",
   "{0} was saved.": "{0} 已保存。",
+  "Note: {0}": "注意：{0}",
   "{0} was deleted.": "{0} 已删除。",
   "A key or its prefix, such as /items/": "键或键的前缀，例如 /items/",
   "Page {0}": "第 {0} 页",

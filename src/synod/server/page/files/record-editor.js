@@ -15,6 +15,8 @@ export const isEditable = (record) =>
 /** Whether a record has this JSON text, apart from white space. Null stands for no record. */
 const holds = (record, state) => (record && textOf(record)) === (state && textOf({ value: state }));
 
+const noted = (warning) => h("b.look", {}, " ", t("Note: {0}", warning));
+
 const whatHappened = (record, mayBeOwn) => {
   if (!record) return t("The record has been deleted since you opened it.");
   if (mayBeOwn) return t("The record has changed, possibly by your own request. It now holds:");
@@ -37,7 +39,7 @@ export const editRecord = (path, record, isDeletion, done) => {
   const text = h("textarea.code", { rows, spellcheck: "false" }, textOf(record));
   const run = async (why) => {
     const state = isDeletion ? null : text.value;
-    const succeed = (warning) => done([t(isDeletion ? "{0} was deleted." : "{0} was saved.", code(key)), " ", warning]);
+    const succeed = (warning) => done([t(isDeletion ? "{0} was deleted." : "{0} was saved.", code(key)), warning ? noted(warning) : ""]);
     try {
       succeed((await operate("record", { path, key, seen, state, why })).warning);
     } catch (failed) {
