@@ -353,6 +353,7 @@ def repeatable(seed: int, shops: list) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch, contextlib.ExitStack() as stack:
         patch.setattr(_instance.LocalInstance, "__init__", initialize_with_name)
         patch.setattr(_instance.LocalInstance, "_others", lambda _self: [])
+        patch.setattr(synod.Service, "_bypass", lambda _self: "")  # it would name the services of earlier tests
         patch.setattr(_instance, "Ownership", partial(Ownership, count=SHARDS))
         patch.setattr(Connection, "__hash__", number_of)
         patch.setattr(_ServerConnection, "__hash__", number_of)

@@ -86,7 +86,7 @@ class Sender:
         self.loop = asyncio.get_running_loop()
         self.links = Links()
         self.edge = None
-        self.has_cell = True
+        self.is_stopped = False
         self.peer_client = PeerClient()
         self.ownership = SimpleNamespace(
             directory=SimpleNamespace(instances={OWNER.name: OWNER}, changed=settle, owner_of=lambda _: self.owner),

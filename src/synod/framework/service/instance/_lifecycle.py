@@ -216,7 +216,7 @@ async def respond_to_health_check(lifecycle: InstanceLifecycle, send: Send) -> N
         is_ready, body = False, f"not ready: {why}\n".encode()
     if instance is not None and instance.edge is not None and (why := instance.edge.why_unserved()):
         body = f"not ready: {why}\n".encode()
-    if instance is not None and instance.has_cell and instance.cell.refusal:
+    if instance is not None and instance.cell.refusal:
         is_ready = False
         body = b"not ready: the cell no longer accepts this instance's credentials. It needs a valid token.\n"
     await send({"type": "http.response.start", "status": 200 if is_ready else 503, "headers": []})
