@@ -38,7 +38,7 @@ def test_a_lock_is_broken_by_keyboard(cell, browser):
         page.keyboard.press("/")
         page.keyboard.type("nightly")
         row = page.locator("details.lock")
-        assert row.locator("[data-label=age]").is_visible()
+        assert row.locator('[data-label="held for"]').is_visible()
         row.locator("summary").focus()
         page.keyboard.press("Enter")
         assert "<img src=x onerror=alert(1)>" in row.inner_text()

@@ -68,9 +68,7 @@ def test_a_lock_shows_its_holder_and_waiters_and_can_be_broken(cell):
         found = page(cell, "locks?path=" + quote("/locks/a", safe=""))["locks"][0]
         assert (found["queue"][0]["name"], found["token"]) == ("<b>import</b>", lock.fencing_token)
         shown = typed("locks", "/locks/a", cell=beside_page(cell)).stdout
-        assert f"token {lock.fencing_token}, requested by its holder " in shown, (
-            "it may have held the lock for less long"
-        )
+        assert f"token {lock.fencing_token}, held for " in shown
         assert f"holds  <b>import</b> {socket.gethostname().partition('.')[0]}:{os.getpid()}" in shown
         done = typed("locks", "/locks/a", "--break", "--why", "hangs\nforged", cell=beside_page(cell))
         assert done.returncode == 0, done

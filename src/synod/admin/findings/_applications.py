@@ -44,6 +44,8 @@ def locks(seen: Observations) -> Iterator[Finding]:
         )
     for wait in seen.waits:
         details = [["{0} holds the lock.", wait.holder]]
+        if wait.is_holder_new:
+            details.append(["The holder got the lock less than a minute ago."])
         if wait.silent_ms:
             details.append(["The holder has sent no heartbeat for {0} s.", wait.silent_ms // 1_000])
         yield Finding(

@@ -253,6 +253,8 @@ class Tree(PlainTree):
                             self.touch(parent)
                             parent.pzxid = zxid
                             self.detach(node, parent)
+                            if node.owner > 0:
+                                self.handovers.deleted(path, parent, nodes, wall_ms)
                             if watched:
                                 watches.deleted(path, node.acl, parent.path, parent.acl, zxid, sink)
                             if out is not None:

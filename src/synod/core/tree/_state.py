@@ -24,6 +24,7 @@ from ._acl import OPEN_ACL, OPEN_WIRE, READ_ONLY_ACL, Acl, AclCache, Identity, p
 from ._batch import FEATURE_LEVEL, FEATURE_LEVEL_FIRST, PASSWORD_HASH_BYTES
 from ._digest import BYTES_PER_COST, Digest, Entity, cost_of, entity_hash, hash_of
 from ._limits import ACL_ENTRIES_STORED_MAX, ZOOKEEPER_LEVEL
+from ._lock_handovers import Handovers
 from ._lost_locks import Losses
 from ._members import Addresses, addresses_in, config_value, features_value
 from ._paths import ROOT, parent_path
@@ -87,6 +88,7 @@ class TreeState:
         "ephemerals",
         "era",
         "feature_level",
+        "handovers",
         "idle",
         "losses",
         "nodes",
@@ -127,6 +129,7 @@ class TreeState:
         self.era = 1
         self._acls = AclCache()
         self.losses = Losses()
+        self.handovers = Handovers()
         self.effort = 0  # cost of reads beyond the bytes that `read` returned; the replica resets it
         self.work = 0  # cost of `apply` beyond the bytes of the requests; see `Tree.apply`
         self.work_max = UNLIMITED_WORK  # where `apply` stops

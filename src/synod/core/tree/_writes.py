@@ -97,7 +97,7 @@ class _Change:
 class Writer:
     """Applies single operations to the state. `zxid`, `wall_ms` and `session` describe the current request.
 
-    Invariant: `_changes` and `_losses` are empty between requests.
+    Invariant: `_changes`, `_losses` and `_deleted_ephemerals` are empty between requests.
     Invariant: `unnotified` holds, in reverse order, the changes whose watch events are still pending. While there are
         any, `work` is at its limit, and nothing else is applied.
     """
@@ -108,6 +108,7 @@ class Writer:
         "_asked",
         "_asked_by",
         "_changes",
+        "_deleted_ephemerals",
         "_losses",
         "_resolved",
         "session",
@@ -126,6 +127,7 @@ class Writer:
         self.wall_ms = 0
         self._changes: list[_Change] = []
         self._losses: list[Loss] = []  # recorded only if the request succeeds
+        self._deleted_ephemerals: list[tuple[bytes, Znode]] = []  # each path with its parent
         self.unnotified: list[_Change] = []
         self.forget_acl()
 
@@ -272,6 +274,8 @@ class Writer:
         state.touch(parent)
         parent.pzxid = self.zxid
         state.detach(node, parent)
+        if node.owner > 0:
+            self._deleted_ephemerals.append((node.path, parent))
 
     def set_data(self, path: bytes, data: bytes | None, version: int) -> Znode | int:
         """Set the value of a znode. Returns the znode."""
@@ -363,6 +367,7 @@ class Writer:
         """Undo every change of this request, the last one first. Watches are not notified."""
         changes, self._changes = self._changes, []
         self._losses.clear()
+        self._deleted_ephemerals.clear()
         state = self.state
         for change in reversed(changes):
             node, parent = change.node, change.parent
@@ -396,6 +401,10 @@ class Writer:
             for loss in self._losses:
                 self.state.losses.add(loss)
             self._losses.clear()
+        if self._deleted_ephemerals:
+            for path, parent in self._deleted_ephemerals:
+                self.state.handovers.deleted(path, parent, self.state.nodes, self.wall_ms)
+            self._deleted_ephemerals.clear()
         if not self.watches.table:
             return
         if self._has_many_watchers(len(changes)):

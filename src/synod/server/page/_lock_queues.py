@@ -52,7 +52,7 @@ class Contender:
     Args:
         path: the path of its znode.
         number: the sequence number of its znode, which decides its place in the queue.
-        since_ms: when its znode was created. A holder's age therefore includes its wait.
+        since_ms: when its znode was created. For a holder, use `state_since_ms`, which leaves out its wait.
         token: its fencing token.
         is_shared: whether other shared contenders may hold the lock at the same time.
         identifier: the text that the client supplied. Check the znode's ACL before you show it to a viewer.
@@ -81,6 +81,10 @@ class Contender:
         """The path of the lock that it holds or waits for."""
         return self.path.rpartition(b"/")[0]
 
+    def state_since_ms(self, tree: Tree) -> int:
+        """Return since when it holds the lock, or since when it waits."""
+        return tree.handovers.acquired_ms.get(self.path, self.since_ms)
+
     def describe(self, view: AuthorizedView) -> Document:
         """Return the dashboard's JSON for this contender.
 
@@ -94,7 +98,7 @@ class Contender:
             "host": self.origin.host if self.origin else "",
             "pid": self.origin.pid if self.origin else 0,
             "session": f"0x{self.session:x}",
-            "since_ms": self.since_ms,
+            "since_ms": self.state_since_ms(view.tree),
             "silent_ms": silent_ms,
             "passes_in_ms": max(0, session.timeout_ms - silent_ms) if silent_ms and session is not None else None,
         }

@@ -34,7 +34,7 @@ def deadlocks(view: AuthorizedView, visible: VisibleLocks) -> Iterator[Deadlock]
         yield Deadlock(
             holders=[(_named(one, view), text(one.lock_path)) for one in cycle],
             is_certain=all(one.origin is not None for one in cycle),
-            since_ms=max(one.since_ms for one in cycle),
+            since_ms=max(one.state_since_ms(view.tree) for one in cycle),
         )
 
 
@@ -50,7 +50,9 @@ def long_waits(view: AuthorizedView, visible: VisibleLocks) -> Iterator[LongWait
         if view.wall_ms - since < LONG_MS:
             continue
         holder = queue.holders()[0]
-        yield LongWait(text(queue.path), _named(holder, view), count, since, view.silent_ms(holder.session))
+        is_holder_new = view.wall_ms - holder.state_since_ms(view.tree) < LONG_MS
+        silent_ms = view.silent_ms(holder.session)
+        yield LongWait(text(queue.path), _named(holder, view), count, since, silent_ms, is_holder_new)
 
 
 def _named(one: Contender, view: AuthorizedView) -> str:

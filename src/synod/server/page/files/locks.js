@@ -38,7 +38,7 @@ export const lockRow = (l) =>
       { "data-key": "open" },
       h("code.cut", { title: l.path }, readableLockPath(l.path)),
       h("span.cut", {}, who(l.queue[0])),
-      h("span.right" + (l.queue[0].silent_ms ? ".look" : ".quiet"), { "data-label": t("age") }, since(l.since_ms)),
+      h("span.right" + (l.queue[0].silent_ms ? ".look" : ".quiet"), { "data-label": t("held for") }, since(l.since_ms)),
       l.waiting
         ? h("span.right", { "data-label": t("longest wait") }, since(l.waiting_since_ms))
         : h("span.right.unused", {}, "–"),
@@ -117,7 +117,7 @@ export const lockRow = (l) =>
     ),
   );
 
-export const lockHead = () => columns("lock", "lock", "held by", "age", "longest wait", "queue");
+export const lockHead = () => columns("lock", "lock", "held by", "held for", "longest wait", "queue");
 
 const breakLock = (l) =>
   ask(
