@@ -10,19 +10,20 @@ const OLD_MS = 15000; // counts that are older show their age
 
 const command = (service, option) => stateCommand(service, option + (service.store === "cell" ? "" : " --database URL"));
 
-const actions = ({ path, id, to, failures }) => {
+const actions = ({ path, id, to, arguments: given, failures }) => {
+  const which = [given && t("Arguments: {0}", code(given)), t("Task ID: {0}", code(id))];
   const run = (action) => (why) => operate("call", { path, id, action, why });
   const retry = () =>
     ask(
       failures ? t("Retry the task {0} now?", code(to)) : t("Run the task {0} now?", code(to)),
-      [t("The task becomes due now, even if it is a timer. A running instance finds it within 10 s.")],
+      [...which, t("The task becomes due now, even if it is a timer. A running instance finds it within 10 s.")],
       failures ? t("Retry") : t("Run now"),
       run("retry"),
     );
   const drop = () =>
     ask(
       t("Drop the task {0}?", code(to)),
-      [t("Its changes are never applied, but the write that sent it stays saved. You cannot undo this.")],
+      [...which, t("Its changes are never applied, but the write that sent it stays saved. You cannot undo this.")],
       t("Drop"),
       run("drop"),
     );

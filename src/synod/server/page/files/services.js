@@ -11,9 +11,22 @@ import { showWorkers } from "./workers.js";
 
 const labelOf = (i) => i.process || i.address || i.name;
 
+/** Who gets the requests and the shards of an instance that is drained. */
+const successors = (service, i) => {
+  const others = service.instances.filter((o) => o !== i && o.weight > 0);
+  if (!others.length)
+    return [t("No other instance is serving, so this instance keeps receiving requests until another one starts.")];
+  return [
+    t("Callers send new requests to other instances. Requests in flight finish normally."),
+    t(others.length === 1 ? "1 other instance is serving." : "{0} other instances are serving.", others.length),
+    i.shards > 0 &&
+      others.some((o) => o.shards !== null) &&
+      t("Other instances take over its {0} shards as the requests in flight finish.", i.shards),
+  ];
+};
+
 const drain = (service, i, undo) => {
-  const others = service.instances.filter((o) => o !== i && o.weight > 0).length,
-    name = code(labelOf(i));
+  const name = code(labelOf(i));
   // The address names both of its entries: the one for callers, and the one for keys.
   const asked = { service: service.name, chroot: chrootOf(service), instance: i.address || i.name, undo };
   if (undo)
@@ -30,12 +43,8 @@ const drain = (service, i, undo) => {
     ask(
       t("Drain {0}?", name),
       [
-        t("Callers send new requests to other instances. Requests in flight finish normally."),
+        ...successors(service, i),
         i.in_flight > 0 && t("Requests in flight: {0}.", i.in_flight),
-        others
-          ? t(others === 1 ? "1 other instance is serving." : "{0} other instances are serving.", others)
-          : t("No other instance is serving, so this instance keeps receiving requests until another one starts."),
-        i.shards !== null && t("Other instances take over its {0} shards as the requests in flight finish.", i.shards),
         t("The instance stays drained until you resume it or restart it."),
       ],
       "Drain",
