@@ -254,3 +254,30 @@ def test_a_value_is_never_converted_without_a_word(bank, open_tab):
     dialog.get_by_role("button", name="Save").click()
     page.get_by_text('balance was saved as 42, not as "0042"').wait_for()
     assert balance_of(bank, "converted") == 42
+
+
+def test_a_rejection_has_a_chinese_lead_in_and_names_whole_commands(open_tab):
+    page = open_tab("?lang=zh#state")
+    dialog = edit_record(page, "ann", colour="red")
+    dialog.get_by_role("button", name="保存").click()
+    alert = dialog.get_by_role("alert")
+    alert.filter(has_text=re.compile(r"^修改未生效。.*`synod state --import`")).wait_for()
+    dialog.get_by_role("button", name="取消").click()
+
+    page.locator("nav [href='#settings']").click()
+    change_fee(page, "much").get_by_role("button", name="校验").click()
+    alert.filter(has_text=re.compile(r"^校验未通过。.*fee")).wait_for()
+
+
+def test_the_frame_and_the_history_of_settings_are_chinese(open_tab):
+    page = open_tab("?lang=zh#settings")
+    dialog = change_fee(page, "9")
+    for name in ("校验", "发布"):
+        dialog.get_by_role("button", name=name).click()
+    page.get_by_text("历史版本").click()
+    page.locator(".versions li", has_text="→ 9").get_by_text("运维人员").wait_for()
+    assert page.get_by_role("link", name="跳到正文").count() == 1
+    assert page.get_by_role("navigation", name="页面").count() == 1
+
+    page.route("**/page/now*", lambda route: route.fulfill(status=403, body="the login has expired"))
+    page.get_by_role("alert").get_by_text("无法加载此页面。").wait_for()

@@ -73,7 +73,9 @@ def review_members(models: Sequence[ModelSchema], key: str, old: bytes, new: byt
     ]:
         text = f"{key}: {models[0].model} has no field {', '.join(map(_with_nearest, added[:_SHOWN_MAX]))}"
         if models[0].is_table and not is_import:
-            raise UserError(f"{text}. Correct the spelling, or use --import for a field of another release.")
+            raise UserError(
+                f"{text}. Correct the spelling, or use `synod state --import` for a field of another release."
+            )
         if any(map(_replaces_field, added)):
             raise UserError(f"{text}. Correct the spelling, or also write the field with the similar name.")
         warnings.append(text)
@@ -87,7 +89,7 @@ def review_members(models: Sequence[ModelSchema], key: str, old: bytes, new: byt
     if reset:
         raise UserError(
             f"{key}: the new record leaves out {', '.join([*reset][:_SHOWN_MAX])}. Write each field, also one that should "
-            "get its default. To replace the record without them, use --import with --overwrite."
+            "get its default. To replace the record without them, use `synod state --import` with --overwrite."
         )
     return warnings
 

@@ -132,10 +132,10 @@ const refresh = async () => {
     if (turn !== running) return;
     if (failed instanceof Refused) {
       view.lost = 0;
-      refused = failed.message;
+      refused = t("This page cannot be loaded.") + " " + failed.message;
       loaded();
     } else view.lost = view.lost || seenAt || now();
-    if (!page) document.querySelector("main").replaceChildren(h("p.none", {}, failed.message));
+    if (!page) document.querySelector("main").replaceChildren(h("p.none", {}, t("This page cannot be loaded.")));
   }
   if (turn === running) running = 0; // the tab may have asked for more
   menu();
@@ -162,6 +162,8 @@ const show = (focus) => {
   const main = document.querySelector("main");
   main.replaceChildren();
   document.documentElement.lang = lang === "zh" ? "zh-CN" : "en";
+  document.querySelector(".skip").textContent = t("Skip to content");
+  document.querySelector("nav").ariaLabel = t("Pages");
   document.title = t(pages[here()].name) + " – synod";
   document
     .querySelector("footer")
