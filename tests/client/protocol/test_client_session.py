@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from client_world import DATA, HOSTS, LEASE, STAT, TIMEOUT, World
 
 import synod.client.protocol._session as session_module
+from client.protocol.client_world import DATA, HOSTS, LEASE, STAT, TIMEOUT, World
 from synod import wire
 from synod.base import (
     MILLISECOND,

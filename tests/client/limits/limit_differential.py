@@ -1,6 +1,6 @@
 """Sends the same calls to a rate limit in a simulated world, and to an exact token bucket.
 
-`cd tests; python -m client.limit_differential 0 200` runs seeds by hand, and prints the mean share of false refusals.
+`cd tests; python -m client.limits.limit_differential 0 200` runs seeds by hand, and prints the mean share of false refusals.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from statistics import mean
 from typing import NamedTuple
 
 import synod
-from client.limit_world import Judge
+from client.limits.limit_world import Judge
 from releases import previous_source
 from synod.client.limits import _limit
 from synod.sim import Plan, run
@@ -73,9 +73,13 @@ def previous_limits():
     """Return the module `_limit` of the previous release, which then runs on today's client."""
     name = "synod_previous_client"
     package = sys.modules[name] = types.ModuleType(name)
-    package.__path__ = [str(previous_source() / "synod" / "client")]
-    for shared in ("_background", "_clock", "_directory", "_errors", "_waiting"):
-        sys.modules[f"{name}.{shared}"] = importlib.import_module(f"synod.client.{shared}")
+    client = previous_source() / "synod" / "client"
+    if (client / "limits").is_dir():
+        package.__path__ = [str(client / "limits")]
+    else:  # up to 0.11.0, rate limits import the rest of the client from beside them
+        package.__path__ = [str(client)]
+        for shared in ("znodes._background", "connection._clock", "znodes._directory", "_errors", "znodes._waiting"):
+            sys.modules[f"{name}.{shared.rpartition('.')[2]}"] = importlib.import_module(f"synod.client.{shared}")
     return importlib.import_module(f"{name}._limit")
 
 

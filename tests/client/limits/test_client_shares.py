@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from client.share_world import BURST, COPIES, JUMP_S, RATE, World
+from client.limits.share_world import BURST, COPIES, JUMP_S, RATE, World
 from synod.client.limits._ledger import KEEP_S, Ledger, Lending, Loan, Mark, Portion
 from synod.client.limits._shares import Demand, Meter, Share, divide
 

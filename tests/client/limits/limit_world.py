@@ -1,6 +1,6 @@
 """Copies of a program that share a limit, in a simulated world, and a judge for every permit that they take.
 
-`cd tests; python -m client.limit_world 0 200` runs seeds by hand and prints those that fail.
+`cd tests; python -m client.limits.limit_world 0 200` runs seeds by hand and prints those that fail.
 """
 
 from __future__ import annotations

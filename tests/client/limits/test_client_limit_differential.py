@@ -6,8 +6,8 @@ from statistics import mean
 
 import pytest
 
-from client.limit_differential import Customer, compare, customer_of
-from client.limit_world import plan_of
+from client.limits.limit_differential import Customer, compare, customer_of
+from client.limits.limit_world import plan_of
 
 
 @pytest.mark.parametrize("first", [0, pytest.param(12, marks=pytest.mark.thorough)])

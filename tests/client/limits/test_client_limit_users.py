@@ -12,7 +12,7 @@ import weakref
 import pytest
 
 import synod
-from client.limit_world import plan_of, play
+from client.limits.limit_world import plan_of, play
 from client.recipes.recipes_world import in_calm_world
 from synod.base import BadArguments, Unimplemented
 from synod.client import Cell

@@ -12,7 +12,7 @@ import pytest
 
 import synod
 from _waiting import wait_until
-from client.limit_world import WANTS, plan_of, play
+from client.limits.limit_world import WANTS, plan_of, play
 from client.recipes.recipes_world import in_calm_world
 from synod.base import BadArguments, UserError
 from synod.client import Unavailable
@@ -32,7 +32,7 @@ def test_twenty_copies_with_uneven_wants_use_the_limit():
 
 @pytest.mark.parametrize("seed", range(2))
 def test_no_fault_lets_the_copies_take_more(seed):
-    """Among cuts, pauses, restarts and clocks that jump; for more seeds `cd tests; python -m client.limit_world 0 200`."""
+    """Among cuts, pauses, restarts and clocks that jump; for more seeds `cd tests; python -m client.limits.limit_world 0 200`."""
     plan, options = plan_of(seed)
     outcome, judge = play(seed, plan, wants=(40, 30, 5, 5, 1), seconds=10.0, **options)
     assert outcome.violation is None, outcome.violation

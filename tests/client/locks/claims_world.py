@@ -1,6 +1,6 @@
 """Claims of several simulated processes with all faults, and with checks of what a claim promises.
 
-`cd tests; python -m client.claims_world 0 500` runs seeds by hand and prints those that fail.
+`cd tests; python -m client.locks.claims_world 0 500` runs seeds by hand and prints those that fail.
 """
 
 from __future__ import annotations

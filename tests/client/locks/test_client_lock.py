@@ -33,9 +33,9 @@ from synod.client import (
     BlockingLock,
     Create,
     Delete,
-    _directory,
     connect,
 )
+from synod.client.znodes import _directory
 from synod.client.znodes._directory import NUMBER_RENEW
 from synod.recipes import DoubleBarrier, Election, Lock, Queue, ReadLock, RWLock, Semaphore, WriteLock
 

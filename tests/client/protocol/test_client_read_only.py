@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import synod
-from client.client_world import DATA, World
+from client.protocol.client_world import DATA, World
 from synod import wire
 from synod.base import MILLISECOND, SECOND
 from synod.recipes import Cache, Counter, Queue, RWLock, Semaphore

@@ -11,8 +11,8 @@ import pytest
 
 import synod
 from _waiting import PATIENCE_S, wait_until
-from client.claims_world import run_story
 from client.client_systems import end_raised_at, expire
+from client.locks.claims_world import run_story
 from synod.base import BadArguments, ConnectionLoss, LocalProtocolError, LockLost, UserError
 from synod.client.locks._claim import Tick, claim
 from synod.formats.jobs import JobRecord
@@ -303,7 +303,7 @@ async def test_other_data_is_not_taken_for_a_record(local_hosts, client, root):
 def test_claims_keep_their_promise_with_all_faults(seed):
     """No tick is begun twice, no two runs at a time, tokens rise, and no run is left behind.
 
-    For more seeds: `cd tests; python -m client.claims_world 0 500`.
+    For more seeds: `cd tests; python -m client.locks.claims_world 0 500`.
     """
     outcome = run_story(seed)
     assert outcome.violation is None, outcome.violation

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from client.share_world import BURST, COPIES, JUMP_S, RATE, World
+from client.limits.share_world import BURST, COPIES, JUMP_S, RATE, World
 from synod.client.limits._ledger import Ledger, Lending, Loan, Mark, Portion
 from synod.client.limits._lending import LOAN_S, with_loan
 
