@@ -77,3 +77,10 @@ class TreeBrowser:
                     break
                 await time_slice.checkpoint()
         return {"paths": sorted(found[:HITS_MAX]), "more": len(found) >= HITS_MAX}
+
+
+def nearest_readable(view: AuthorizedView, path: str) -> str:
+    """Return the path if the viewer may read its znode, and otherwise that of its nearest such ancestor, or the root."""
+    while path and view.value(path.encode(errors="surrogatepass")) is None:
+        path = path.rpartition("/")[0]
+    return path or "/"

@@ -15,6 +15,7 @@ All paths but `/page/tree` accept `?chroot=/PATH`. `is_partial` is true if the v
 - `/page/state` lists each service's usage and limits, and state in PostgreSQL as `databases`. With
   `?path=/state/NAME&key=KEY`, `found` is that key's state, or null if it has none or the viewer may not read it.
 - `/page/services` also lists the workers of all chroots, as `namespaces`.
+- `/page/tree?path=PATH` returns one znode. With `or_parent`, a missing or hidden one is replaced by its nearest parent.
 - `/page/calls` counts each service's stored calls, and lists the first of them.
 """
 
@@ -38,7 +39,7 @@ from synod.admin import Probe
 from synod.admin.findings import Finding, Observations, diagnose
 
 from ._authorized_view import AuthorizedView, Document, text
-from ._browse import TreeBrowser
+from ._browse import TreeBrowser, nearest_readable
 from ._callers import Ask, Callers
 from ._calls import stored_calls
 from ._chroots import LISTS, Chroots, find_chroots, nested
@@ -186,6 +187,8 @@ def _write(document: Document) -> EncodedDocument:
 async def _answer(name: str, request: Request, view: AuthorizedView, shared: DashboardState) -> EncodedDocument | None:
     find, path, after = (request.query_params.get(key, "") for key in ("find", "path", "after"))
     if name == "tree":
+        if "or_parent" in request.query_params:
+            path = nearest_readable(view, path)
         return await _tree(view, shared, find, path, after)
     if name == "state":
         return await _state(view, shared, request.query_params)

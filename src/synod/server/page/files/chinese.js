@@ -65,6 +65,7 @@ export const CHINESE = {
   "1 child": "1 个子节点",
   "{0} children": "{0} 个子节点",
   "No path that you may read contains this text.": "你有权读取的路径中，没有包含这段文字的。",
+  "{0} does not exist, or you do not have permission to read it. Its nearest parent is shown.": "{0} 不存在，或者你没有读取权限。下面显示的是离它最近的上级节点。",
   "no children": "没有子节点",
   "version {0}, {1} bytes, {2}": "版本 {0}，{1} 字节，{2}",
   "persistent": "持久节点",

@@ -4,6 +4,7 @@
 import { CHROOT, Refused, actions, fetched, readable } from "./api.js";
 import { callsTab } from "./calls.js";
 import { code, h, keep } from "./dom.js";
+import { rescueFocus } from "./focus.js";
 import { now, since, span, tick } from "./format.js";
 import { jobsTab } from "./jobs.js";
 import { asked, lang, store, stored, switchLanguage, t } from "./language.js";
@@ -128,6 +129,7 @@ const refresh = async () => {
     loaded();
     page(mine);
     caveats(id, mine);
+    rescueFocus();
   } catch (failed) {
     if (turn !== running) return;
     if (failed instanceof Refused) {

@@ -1,5 +1,6 @@
 /* The State tab's list of keys: a table's or view's records in columns, with filters and pages, and the chosen record. */
 import { code, h, keep, quoted } from "./dom.js";
+import { isFocusLost, reveal } from "./focus.js";
 import { counted, moment, since, until } from "./format.js";
 import { t } from "./language.js";
 import { button, nameWithChroot, options, stateCommand } from "./parts.js";
@@ -11,6 +12,7 @@ const filters = new Map(); // by column
 let owner = "", // the state whose keys are listed
   model = "0", // the number of its table or view; empty for all keys
   chosen = null, // the key that was clicked
+  opened = null, // the key that was clicked, once its record is shown
   cursors = [], // where each page up to the present one starts, except the first page
   typing;
 
@@ -22,6 +24,7 @@ export const recordsQuery = () => {
 
 const choose = (key) => {
   chosen = key;
+  if (key !== null) opened = null; // a second click shows the record again
   view.refresh();
 };
 
@@ -103,6 +106,15 @@ const details = (record, service, done) => {
   ];
 };
 
+/** Take the user to the record that they have chosen, and back to its key when it closes. */
+const followChoice = (sheet, rows) => {
+  if (chosen === opened) return;
+  const key = [...rows.querySelectorAll("button")].find((e) => e.title === opened);
+  if (chosen !== null) reveal(sheet);
+  else if (key && isFocusLost()) reveal(key);
+  opened = chosen;
+};
+
 /** Returns the element, and the function that fills it with a response of /page/state. */
 export const records = () => {
   const show = (path, number) => {
@@ -110,7 +122,7 @@ export const records = () => {
     filters.clear();
     turnTo([]);
   };
-  [cursors, chosen] = [[], null];
+  [cursors, chosen, opened] = [[], null, null];
   const [head, rows, empty, pages, hint] = [h("thead"), h("tbody"), h("p.none"), h("div"), h("p.under.small.quiet")];
   const [found, outcome] = [h(".sheet.found", { role: "status" }), h("span.small.quiet", { role: "status" })];
   const services = h("select", { "aria-label": t("service"), onchange: (e) => show(e.target.value, "0") });
@@ -151,6 +163,7 @@ export const records = () => {
       chosen = null;
     });
     keep(found, parts.map(([data], place) => [place, data]), ([place]) => place, ([place]) => parts[place][1]());
+    followChoice(found, rows);
   };
   return [section, update];
 };

@@ -125,7 +125,7 @@ const cells = (service, i, act) => [
     [i.shards, service.shards],
     () => share(i.shards, i.shards === null ? null : i.shards / (service.shards || 1), t("shards")),
   ],
-  [[i.in_flight], () => h("span.right.small", {}, String(i.in_flight ?? "–"))],
+  [[i.in_flight], () => h("span.right.small", { "data-label": t("in flight") }, String(i.in_flight ?? "–"))],
   [
     [Boolean(i.drained), i.weight > 0],
     () =>
@@ -146,7 +146,7 @@ const request = (r) =>
     h("code.cut", { title: r.key }, r.path ?? r.key),
     h("span", {}, r.method, !r.running && h("span.look", {}, " · ", t("waiting"))),
     h("span.right", {}, r.age_ms < 10_000 ? t("{0} s", (r.age_ms / 1000).toFixed(1)) : span(r.age_ms)),
-    h("span.right", {}, r.waiting ? String(r.waiting) : "–"),
+    h("span.right", { "data-label": t("waiters") }, r.waiting ? String(r.waiting) : "–"),
     h("span.right.quiet.cut", {}, r.process),
   );
 

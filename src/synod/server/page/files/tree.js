@@ -1,5 +1,6 @@
 /* The Tree tab. */
 import { code, h, keep } from "./dom.js";
+import { reveal } from "./focus.js";
 import { pretty } from "./format.js";
 import { t } from "./language.js";
 import { heading, search } from "./parts.js";
@@ -9,11 +10,12 @@ let at = "/"; // the znode that is shown
 
 export const treeTab = {
   name: "Tree",
-  ask: () => (view.filter ? "?find=" + encodeURIComponent(view.filter) : "?path=" + encodeURIComponent(at)),
+  ask: () => (view.filter ? "?find=" + encodeURIComponent(view.filter) : "?or_parent&path=" + encodeURIComponent(at)),
   draw(main) {
     const list = h(".sheet"),
       value = h(".sheet"),
       up = h("p.small"),
+      gone = h("p.notice", { role: "alert", hidden: true }),
       more = h("p.pad.small.quiet"),
       none = h("p.none", { hidden: true });
     main.append(
@@ -22,11 +24,13 @@ export const treeTab = {
         t("Browse the znodes, or search all paths. A search shows the first 100 matches."),
         search("Any part of a path"),
       ),
+      gone,
       up,
       h(".tree", {}, h("div", {}, list, none, more), value),
     );
+    let hasMoved = false; // the user has chosen a znode that is not shown yet
     const go = (path) => {
-      at = path;
+      [at, hasMoved, gone.hidden] = [path, true, true];
       view.filter = "";
       document.getElementById("search").value = "";
       view.refresh();
@@ -47,6 +51,7 @@ export const treeTab = {
         ? t("There are more results. Type more of the path.")
         : t("{0} more children. Search to find them by name.", d.more);
       if (d.paths) {
+        gone.hidden = true;
         keep(
           list,
           d.paths,
@@ -54,6 +59,11 @@ export const treeTab = {
           (p) => row(p, p, 0),
         );
         return;
+      }
+      if (d.path !== at) {
+        const why = t("{0} does not exist, or you do not have permission to read it. Its nearest parent is shown.", code(at));
+        gone.replaceChildren(...why);
+        [at, gone.hidden] = [d.path, false];
       }
       const parts = d.path.split("/").slice(1).filter(Boolean);
       keep(
@@ -100,6 +110,8 @@ export const treeTab = {
                 ),
               ),
       );
+      if (hasMoved) reveal(up.lastChild.querySelector("button"));
+      hasMoved = false;
     };
   },
 };
