@@ -13,7 +13,7 @@ import pytest
 
 from synod.client.connection._clock import is_simulated
 from synod.framework.service.instance import _instance
-from synod.framework.shards import KeyTurn
+from synod.framework.shards import Execution
 
 LONG_SESSION_MS = 60_000
 """The longest session that a cell grants by default."""
@@ -53,12 +53,11 @@ def lengthen_sessions(patch: pytest.MonkeyPatch) -> None:
 
 def stall_first_handler(patch: pytest.MonkeyPatch, seconds: float) -> None:
     """Stop all threads once, as a long garbage collection does, when the first handler gets its key."""
-    start = KeyTurn._start
+    start = Execution.__init__
 
-    def start_and_stall(turn: KeyTurn):
-        patch.setattr(KeyTurn, "_start", start)
-        run = start(turn)
+    def start_and_stall(*arguments):
+        patch.setattr(Execution, "__init__", start)
+        start(*arguments)
         ctypes.PyDLL(None).usleep(int(seconds * 1e6))  # keeps the interpreter's lock
-        return run
 
-    patch.setattr(KeyTurn, "_start", start_and_stall)
+    patch.setattr(Execution, "__init__", start_and_stall)

@@ -3,6 +3,7 @@
 import contextlib
 import logging
 import sqlite3
+from dataclasses import make_dataclass
 from weakref import WeakValueDictionary
 
 import httpx
@@ -41,6 +42,17 @@ async def test_state_without_a_key_is_refused_with_a_cure(local_hosts, unique, o
 
     async with served(synod.Service(unique, api, cell=local_hosts, **options)) as http:
         assert "key='/items/{id}'" in (await http.post("/items/a")).json()
+
+
+async def test_a_route_without_a_key_has_no_state_beside_tables_and_keys(local_hosts, unique):
+    api = FastAPI()
+    api.post("/carts/{cart}")(lambda: None)
+    api.post("/restock")(lambda: synod.state().update(stock=1))
+    service = synod.Service(unique, api, key="/carts/{cart}", cell=local_hosts)
+    service.table("/items/{sku}", make_dataclass("Item", [("sku", str)]))
+    async with served(service) as http:
+        with pytest.raises(synod.UserError, match="a route without a key"):
+            await http.post("/restock")
 
 
 async def test_a_fenced_block_without_a_key_is_refused(local_hosts, unique):

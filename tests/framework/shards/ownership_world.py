@@ -27,6 +27,7 @@ from synod.framework.shards import (
     RUN_S,
     WAIT_S,
     Elsewhere,
+    Execution,
     KeyBusy,
     KeyTurn,
     Ownership,
@@ -80,21 +81,16 @@ class Store:
 @contextlib.asynccontextmanager
 async def held(ownership: Ownership, key: str, *, busy="wait", wait_s=WAIT_S, run_s=RUN_S) -> AsyncIterator[Run]:
     """Run a block as a request to a key."""
-    turn = KeyTurn(
-        asyncio.get_running_loop(),
-        ownership,
-        ownership.shards[shard_of(key, len(ownership.shards))],
-        key,
-        busy,
-        "",
-        run_s,
-    )
-    run = turn.run or await turn.wait(wait_s)
+    loop, shard = asyncio.get_running_loop(), ownership.shards[shard_of(key, len(ownership.shards))]
+    turn = KeyTurn(loop, ownership, shard, key, busy)
+    if not turn.is_ready:
+        await turn.wait(wait_s)
+    execution = Execution(loop, ownership, turn, run_s)
     try:
-        yield run
+        yield execution.run
     except BaseException as error:  # noqa: BLE001 -- raised again
-        raise turn.end(error)  # noqa: B904 -- the same error, or one with it as its cause
-    turn.end(None)
+        raise execution.end(error)  # noqa: B904 -- the same error, or one with it as its cause
+    execution.end(None)
 
 
 class Instances:

@@ -10,7 +10,7 @@ the keys that synod generates, and how messages name them  `_creation`, `_genera
 from __future__ import annotations
 
 from ._block_status import UNSETTLED_BLOCKS, BlockStatus
-from ._creation import CREATION_KEY, creation_key, is_creation_key
+from ._creation import CREATION_KEY, creation_key, is_creation_key, is_resource_key
 from ._gate import Gate
 from ._generated_keys import AUTOMATIC_KEY_PREFIX, GENERATED_KEY_PREFIX, published
 from ._run import CURRENT_RUN, Run, current_gate, current_run, run_if_any, without_run
@@ -29,6 +29,7 @@ __all__ = [
     "current_gate",
     "current_run",
     "is_creation_key",
+    "is_resource_key",
     "published",
     "run_if_any",
     "shown_key",

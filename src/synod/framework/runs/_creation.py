@@ -26,3 +26,8 @@ def is_creation_key(key: str) -> bool:
         key: the key of a run, with or without the service's name in front.
     """
     return f"{key[key.find('/') :]}/".startswith(f"{CREATION_KEY}/")
+
+
+def is_resource_key(key: str) -> bool:
+    """Return whether the key of a run can have state. That of a creation cannot, and a transaction on tables may have none."""
+    return bool(key) and not f"{key}/".startswith(f"{CREATION_KEY}/")

@@ -1,4 +1,4 @@
-"""A run: the execution of one keyed write, from the start of its handler to the end of its response.
+"""A run: the execution of one write, from the start of its handler to the end of its response.
 
 A key has at most one run in the whole cluster, provided that clocks drift by less than the lease's safety margin. A clock jump or
 a paused process can break that. The database then has to reject the stale writer, by comparing `Run.token`.
@@ -24,7 +24,7 @@ from ._shown_names import shown_loss
 if TYPE_CHECKING:
     from ._block_status import BlockStatus
     from ._gate import Gate
-    from ._turn import Turn
+    from ._turn import Execution, Turn
 
 _ENDED: Final = "its request has ended"
 
@@ -60,7 +60,7 @@ class Run:
         ```
 
     Attributes:
-        key: The request's key, such as `/items/sku-17`.
+        key: The request's key, such as `/items/sku-17`. A transaction on tables needs no key, so this may be empty.
         token: The fencing token. Every later owner of the key has a higher token. Requests that run under the same
             owner may have the same token. It is 0 in a transaction on tables, which has no owner.
         idempotency_key: The request's `Idempotency-Key` header, or `None`. It is the same in every retry. In a
@@ -80,6 +80,7 @@ class Run:
         "blocks",
         "calls",
         "chain",
+        "execution",
         "fingerprint",
         "gate",
         "has_sent_write",
@@ -159,7 +160,9 @@ class Run:
         self.gate: Gate | None = None
         """In a pipelined service, what the request's outside effects wait for."""
         self.turn: Turn | None = None
-        """Its place in the key's queue, until it has given up the key."""
+        """Its place in the key's queue, until it has given up the key. None in a write without a key."""
+        self.execution: Execution | None = None
+        """Limits and cancels it, until it has ended with all its threads."""
         self._fence = fence
         self._lease_left = lease_left  # returns the seconds until the lease expires if the cell stops responding
         self._lost = ""
@@ -300,8 +303,8 @@ class Run:
             )
 
     def _shown_loss(self) -> str:
-        turn = self.turn  # the event loop may clear it while a thread is here
-        return shown_loss(self.key, what="" if turn is None else turn.what)
+        execution = self.execution  # the event loop may clear it while a thread is here
+        return shown_loss(self.key, what="" if execution is None else execution.what)
 
     def cancel(self, reason: str) -> None:
         """Record that the run must stop, although it still holds its key. The first reason is kept."""

@@ -1,17 +1,17 @@
-"""What messages call a run and its key. A creation key means nothing to users, so they get the task or the route instead."""
+"""What messages call a run and its key. Without the key of a resource, they name the task or the route."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from ._creation import is_creation_key
+from ._creation import is_resource_key
 
 _TASK_PREFIX: Final = "POST /.synod/functions/.sent/"
 
 
 def shown_run(key: str, *, what: str) -> str:
     """Return a phrase such as "the task mail". `what` is the method and the path of the write, or empty if unknown."""
-    if not is_creation_key(key):
+    if is_resource_key(key):
         return f"the request to {key}"
     if what.startswith(_TASK_PREFIX):
         return f"the task {what.removeprefix(_TASK_PREFIX).partition('/')[0]}"
@@ -20,9 +20,9 @@ def shown_run(key: str, *, what: str) -> str:
 
 def shown_key(key: str, *, what: str) -> str:
     """Return a key, or a phrase such as "the key of the task mail"."""
-    return f"the key of {shown_run(key, what=what)}" if is_creation_key(key) else key
+    return key if is_resource_key(key) else f"the key of {shown_run(key, what=what)}"
 
 
 def shown_loss(key: str, *, what: str) -> str:
     """Return the clause which says that a run may no longer write."""
-    return f"{shown_run(key, what=what)} must stop" if is_creation_key(key) else f"this request has lost {key}"
+    return f"this request has lost {key}" if is_resource_key(key) else f"{shown_run(key, what=what)} must stop"

@@ -27,7 +27,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import math
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -38,7 +37,7 @@ from synod.client._internal import start_loop, start_task, waiting
 
 from ._kept_runs import KeptElsewhere, KeptRun, find_kept
 from ._queue import QueueEntry, ShardQueue
-from ._stalls import is_debugged, why_lease_ended
+from ._stalls import why_lease_ended
 
 if TYPE_CHECKING:
     from synod.client import Cell, Lease
@@ -85,7 +84,6 @@ class Shard:
         """The session that holds the shard's lock."""
         self.is_wanted = False
         """Whether this instance should own the shard."""
-        self._is_unowned = False
         self._cell = cell
         self._lock_path = lock_path
         self._kept_path = kept_path
@@ -109,7 +107,7 @@ class Shard:
     def may_start(self) -> bool:
         """Whether a run may start now. Checked for every request, so a process that wakes from a pause starts none."""
         if self._fenced:  # such a service outlasts an outage, but not the removal of its user
-            return self._is_unowned or not self._cell.refusal
+            return not self._cell.refusal
         return self._lock_lease is not None and self._lock_lease._left > 0  # noqa: SLF001 -- runs for every write
 
     def join_kept(self, turn: QueueEntry) -> bool:
@@ -125,8 +123,6 @@ class Shard:
 
     def lease_left(self, session_id: int) -> float:
         """Return the seconds for which the runs that started in this session remain safe without contact with the cell."""
-        if self._is_unowned:
-            return math.inf
         if self._cell.session_id != session_id or self._cell.state in ("expired", "closed"):
             return 0.0
         return (self._cell.lease_deadline - self._cell.now()) / SECOND
@@ -142,10 +138,6 @@ class Shard:
         kept = self._kept.get(turn)
         return None if kept is None else kept.path
 
-    def is_debugged(self, seconds: float) -> bool:
-        """Return whether this is a development instance that a debugger has probably stopped during the last `seconds`."""
-        return is_debugged(self._cell, seconds)
-
     def _left(self, turn: QueueEntry) -> None:
         """Note that a request has left the queue. The queue calls this only once a handover has needed it."""
         kept = self._kept.pop(turn, None)
@@ -160,11 +152,6 @@ class Shard:
         await self._ended.wait()
 
     # -- for the instance -----------------------------------------------------------------------------
-
-    def open_unowned(self) -> None:
-        """Let all requests run here, without a lock, in place of `want`. Their runs have the token 0, and no fence."""
-        self.is_wanted = self._is_unowned = self._fenced = True
-        self.queue.open()
 
     def want(self, *, wanted: bool) -> None:
         """Start to acquire the shard, or to hand it over."""

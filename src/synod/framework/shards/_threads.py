@@ -160,7 +160,7 @@ def discard_results(run: Run) -> None:
     """
 
     def fail(work: Future[Any], _result: object) -> None:
-        key = shown_key(run.key, what="" if run.turn is None else run.turn.what)
+        key = shown_key(run.key, what="" if run.execution is None else run.execution.what)
         why = f"this request lost {key} while its thread was working: {run.loss}; the thread's result was discarded"
         work.set_exception(LockLost(why))
 

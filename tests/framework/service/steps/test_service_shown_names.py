@@ -24,7 +24,7 @@ async def test_a_cancelled_request_is_named_by_its_route():
     @api.post("/orders")
     async def order():
         run = synod.current_run()
-        run.turn.cancel("its instance is shutting down")
+        run.execution.cancel("its instance is shutting down")
         try:
             run.check()
         except synod.LockLost as error:

@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn
 from synod.base import NotApplied, UserError
 from synod.formats.state import StoredCall
 from synod.framework.keys.state import Stage
-from synod.framework.runs import Run, is_creation_key, run_if_any
+from synod.framework.runs import Run, is_resource_key, run_if_any
 from synod.framework.service.kinds import Write
 from synod.framework.service.routes import Keyed
 from synod.framework.service.transactions import CURRENT_ATTEMPT, Progress, Reason
@@ -130,7 +130,7 @@ class KeyedAttempt:
                 return keys.used[key]
             self.is_joined = True
             # The attempt fails even if this is caught, or `gather(return_exceptions=True)` would commit a part of a batch.
-            if len(keys.used) + (not is_creation_key(self._key)) >= KEYS_MAX:
+            if len(keys.used) + is_resource_key(self._key) >= KEYS_MAX:
                 self._is_over_limit = True
                 self.refuse(_too_many_keys())
             try:
@@ -216,7 +216,7 @@ class KeyedAttempt:
             self._release()
 
     def _restart_for_test(self) -> None:
-        uses_state = self.is_joined or self.must_commit or not is_creation_key(self._key)
+        uses_state = self.is_joined or self.must_commit or is_resource_key(self._key)
         if uses_state and self.progress.lacks_test_restart and self._may_restart:
             self._restart("test")
 

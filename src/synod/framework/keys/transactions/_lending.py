@@ -42,9 +42,10 @@ async def lend(ownership: Ownership, store: Store, load: Callable[[Run], Awaitab
     except SynodError as error:
         is_key_lost = type(error) is NotApplied  # the borrower then asks the next owner, as after a broken link
         raise Problem(503, cause_of(error), applied=is_key_lost, retry_after_s=1) from None
-    turn, is_settled = run.turn, False
-    assert turn is not None
-    turn.is_answered = True  # the borrower responds before the loan ends, which must not cause a 409 with busy="refuse"
+    execution, is_settled = run.execution, False
+    assert execution is not None
+    # The borrower responds before the loan ends, which must not cause a 409 with busy="refuse".
+    execution.is_answered = True
     try:
         is_settled = await hold(loan)
     finally:
@@ -61,9 +62,9 @@ async def lend_to_peer(
     send: Send,
 ) -> None:
     """Lend to another instance. `receive` is the server's own, because the buffered one costs a task."""
-    turn = current_run().turn
-    assert turn is not None
-    cancel = partial(turn.cancel, f"{borrower} has left")
+    execution = current_run().execution
+    assert execution is not None
+    cancel = partial(execution.cancel, f"{borrower} has left")
 
     async def hold(loan: Loan) -> bool:
         # A borrower that was replaced cannot commit, because it loses the fence of its own key.

@@ -120,7 +120,7 @@ def _finish_task(respond: Any) -> Any:
 
     async def finishing(self: object, request: object) -> Any:
         run = CURRENT_RUN.get()
-        if run is not None and run.turn is not None and run.turn.is_interrupted:
+        if run is not None and run.execution is not None and run.execution.is_interrupted:
             raise asyncio.CancelledError
         try:
             with arriving(self, scope := _scope_of(request)):

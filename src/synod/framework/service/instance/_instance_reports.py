@@ -24,7 +24,7 @@ from synod.formats.services import (
 )
 from synod.framework._contended_keys import ContendedKeys
 from synod.framework.http.registry import WINDOW_S, Counts, Rates, Reports
-from synod.framework.runs import is_creation_key
+from synod.framework.runs import is_resource_key
 from synod.framework.shards import Ownership, Stalls
 from synod.wire import PERM_READ
 
@@ -103,7 +103,7 @@ class InstanceReports(Reports):
                     age=round(max(0.0, now - busy.oldest.since), 3),
                     running=busy.running,
                     waiting=busy.waiting,
-                    path=busy.oldest.what.partition(" ")[2][:KEY_CHARS_MAX] if is_creation_key(busy.oldest.key) else "",
+                    path="" if is_resource_key(busy.oldest.key) else busy.oldest.what.partition(" ")[2][:KEY_CHARS_MAX],
                 )
                 for busy in oldest
             ],

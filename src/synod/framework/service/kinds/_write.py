@@ -1,4 +1,4 @@
-"""A write: anything that waits for a key, and then runs in the instance that owns the key.
+"""A write: anything that changes stored data. If it has a key, it waits for that key in the instance that owns it.
 
     kind          created by                               what runs when it has its key
     ------------  ---------------------------------------  -------------------------------------------------------
@@ -77,7 +77,7 @@ class Write:
     chain: tuple[str, ...] = ()
     """The keys that the write's callers hold."""
     needs_owner = True
-    """False for a transaction on tables, which runs where it arrives. Its key only names its stored response."""
+    """False for a transaction on tables, which runs where it arrives. Its key is empty, or names its stored response."""
     ids: RunIds = NO_IDS
     """Known once the body has been read."""
 

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from ._failures import FAILURES, respond_to_failure
-from ._loops import keyed_write, plain_write, storage_of, stored_call_write
+from ._loops import plain_write, serve_write, storage_of, stored_call_write
 from ._response_guard import with_connection_close
 from ._unprotected import UnprotectedWrites, run_without_key
 
 __all__ = [
     "FAILURES",
     "UnprotectedWrites",
-    "keyed_write",
     "plain_write",
     "respond_to_failure",
     "run_without_key",
+    "serve_write",
     "storage_of",
     "stored_call_write",
     "with_connection_close",

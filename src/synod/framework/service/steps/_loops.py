@@ -1,10 +1,10 @@
 """Each mode of a service is a loop around the steps of a write (`_steps`).
 
     plain_write         read_body, take_key or forward until one succeeds, run, conclude
-    transaction_write   the same, but a run that restarts goes back to take_key
+    transaction_write   the same, but a run that restarts goes back to take_key. Without a key, begin replaces take_key
     edge_write          read_body, then only forward (`_edge_write`)
 
-Start with `keyed_write`, which chooses the loop.
+Start with `serve_write`, which chooses the loop.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.saving import Saver, Storage
 from synod.framework.service.tasks import DeliveryAttempt
 from synod.framework.service.transactions import Attempt, AttemptHandler
-from synod.framework.shards import KeyTurn
+from synod.framework.shards import Execution
 
 from ._edge_write import edge_write
 from ._steps import Steps
 
 
-def keyed_write(
+def serve_write(
     instance: LocalInstance, loop: AbstractEventLoop, write: Write, handler: Handler, send: Send
 ) -> Awaitable[None]:
-    """Run a request or a call when its key is free, here or at the owner of the key. `loop` is the running event loop.
+    """Run a request or a call, at the owner of its key if it has one. `loop` is the running event loop.
 
     Raises:
         Problem: the write did not run, or its outcome is unknown.
@@ -51,7 +51,7 @@ def keyed_write(
 
 
 async def stored_call_write(instance: LocalInstance, write: Write, function: Handler, send: Send) -> None:
-    """Run a stored call like `keyed_write`, inside a `DeliveryAttempt`, which limits and counts it."""
+    """Run a stored call like `serve_write`, inside a `DeliveryAttempt`, which limits and counts it."""
     outbox, saver, loop = storage_of(instance).outbox, instance.saver, get_running_loop()
     if instance.is_standby and not all(other.standby for other in instance.ownership.directory.instances.values()):
         raise Problem(
@@ -70,10 +70,10 @@ async def plain_write(
     steps = Steps(instance, loop, write, send)
     try:
         await steps.read_body()
-        while (turn := await steps.take_key()) is None:
+        while (execution := await steps.take_key()) is None:
             if await steps.forward():
                 return
-        await steps.conclude(await steps.run(handler, turn))
+        await steps.conclude(await steps.run(handler, execution))
     except Problem as problem:
         raise steps.after_attempts(problem) from problem.__cause__
 
@@ -89,17 +89,18 @@ async def transaction_write(
     """Run a write as a transaction, as often as it restarts."""
     steps, scope = Steps(instance, loop, write, send), write.scope
     attempt: Attempt = saver.new_attempt(write)
+    start = steps.take_key if write.needs_owner else steps.begin
     original = {**scope}  # routers change the scope
     try:
         await steps.read_body()
         while True:
-            while (turn := await steps.take_key()) is None:
+            while (execution := await start()) is None:
                 attempt.before_forward()
                 if steps.owner.is_atomic:
                     steps.add_automatic_key(len(instance.ownership.directory.instances))
                 if await steps.forward():
                     return
-            error = await steps.run(partial(handler, attempt=attempt), turn)
+            error = await steps.run(partial(handler, attempt=attempt), execution)
             if attempt.progress.restart_reason is None or isinstance(error, CancelledError):
                 await steps.conclude(error)
                 return
@@ -107,7 +108,7 @@ async def transaction_write(
             scope.clear()
             scope.update(original)
             write.upload.rewind()
-            attempt = await _next_attempt(attempt, turn)
+            attempt = await _next_attempt(attempt, execution)
             steps.wait_again()
             if write.route_counts is not None:
                 write.route_counts[RESTARTS] += 1
@@ -119,10 +120,10 @@ async def transaction_write(
         steps.settle_automatic_key()
 
 
-async def _next_attempt(attempt: Attempt, turn: KeyTurn) -> Attempt:
+async def _next_attempt(attempt: Attempt, execution: Execution) -> Attempt:
     """Restart a transaction, unless it was canceled or has had an effect while its handler was being unwound."""
-    if attempt.progress.has_effects or turn.why:
-        why = turn.why or "its handler wrote elsewhere after the rollback"
+    if attempt.progress.has_effects or execution.why:
+        why = execution.why or "its handler wrote elsewhere after the rollback"
         what = f"the transaction was rolled back, and was not restarted: {why}."
         raise Problem(503, what, applied=attempt.progress.has_effects, retry_after_s=1)
     return await attempt.next_attempt()

@@ -34,7 +34,7 @@ from synod.framework.http.asgi import (
 from synod.framework.http.serving import ResponseFinalizer
 from synod.framework.runs import Run
 from synod.framework.service.hosting import expected
-from synod.framework.shards import KeyTurn, RunCancelled
+from synod.framework.shards import Execution, RunCancelled
 
 _log = logging.getLogger("synod.service.requests")
 
@@ -58,6 +58,7 @@ class ResponseGuard:
     """
 
     __slots__ = (
+        "_execution",
         "_held",
         "_is_begun",
         "_is_stream",
@@ -65,14 +66,13 @@ class ResponseGuard:
         "_scope",
         "_send",
         "_success",
-        "_turn",
         "is_over",
         "outer_state",
         "state",
         "status",
     )
 
-    def __init__(self, scope: Scope, send: Send, turn: KeyTurn, run: Run) -> None:
+    def __init__(self, scope: Scope, send: Send, execution: Execution, run: Run) -> None:
         # The scope object stays the same: outer middleware reads the matched route from it.
         scope["synod"] = {"key": run.key, "fencing_token": run.token}
         self.outer_state: dict[str, Any] = scope.setdefault("state", {})
@@ -82,7 +82,7 @@ class ResponseGuard:
         self.is_over = False
         self._scope = scope
         self._send = send
-        self._turn = turn
+        self._execution = execution
         self._run = run
         self._is_begun = False
         self._is_stream = False
@@ -113,9 +113,9 @@ class ResponseGuard:
             if self._run.token:
                 headers.append((_TOKEN_NAME, b"%d" % self._run.token))
             message = {**message, "headers": headers}
-            self._is_stream = not has_length and status != 500 and not self._turn.why
+            self._is_stream = not has_length and status != 500 and not self._execution.why
             if has_length or status in (204, 304):  # the caller does not wait for the last message
-                self._turn.is_answered = True
+                self._execution.is_answered = True
             if status == 500 and not self._is_begun:
                 note_cause(self._scope, sys.exception())  # an error handler may be sending this response
                 self._held = self._held or []
@@ -125,9 +125,9 @@ class ResponseGuard:
                 await self._release()
             return
         if kind == "http.response.body" and not message.get("more_body"):
-            if self._is_stream and self._turn.why:
+            if self._is_stream and self._execution.why:
                 return
-            self.is_over = self._turn.is_answered = True
+            self.is_over = self._execution.is_answered = True
         self._is_begun = True
         work = self._send(message)
         steps = (work if type(work) is CoroutineType else awaited(work)).__await__()
@@ -147,7 +147,7 @@ class ResponseGuard:
     def is_unchecked(self) -> bool:
         """Whether the run has ended by itself, and nothing that it did has checked its fencing token."""
         run = self._run
-        return not (run.has_used_state or run.blocks or run.calls or self._turn.why)
+        return not (run.has_used_state or run.blocks or run.calls or self._execution.why)
 
     async def _release(self) -> None:
         """Send what was held back."""
@@ -168,20 +168,20 @@ class ResponseGuard:
         if (success := self._success) is not None:
             for released in success.finish():
                 await self.send(released, is_settled=True)
-            if success.failure is not None and self._turn.cancelled is not None:
-                error = self._turn.cancelled
+            if success.failure is not None and self._execution.cancelled is not None:
+                error = self._execution.cancelled
             else:
                 error = success.error_after(error)
         is_begun = self._is_begun
         if not is_begun:  # some frameworks turn an exception into a 500 and swallow it
-            cause = error or self._turn.cancelled or (self._run.refusal if self._held else None)
-            if cause is not None and (problem := _problem_of(cause, self._turn, self._run, is_fenced=is_fenced)):
+            cause = error or self._execution.cancelled or (self._run.refusal if self._held else None)
+            if cause is not None and (problem := _problem_of(cause, self._execution, self._run, is_fenced=is_fenced)):
                 raise problem.caused_by(cause) from None
             await self._release()
-        elif isinstance(cancelled := error or self._turn.cancelled, RunCancelled):
+        elif isinstance(cancelled := error or self._execution.cancelled, RunCancelled):
             part = "background task" if self.is_over else "streamed response"  # no status can tell the caller why
-            level = logging.INFO if self._turn.is_replaced else logging.WARNING
-            _log.log(level, "%s: the %s of %s was stopped: %s", service, part, self._turn.what, cancelled)
+            level = logging.INFO if self._execution.is_replaced else logging.WARNING
+            _log.log(level, "%s: the %s of %s was stopped: %s", service, part, self._execution.what, cancelled)
             error = None if self.is_over else expected(cancelled)
         if error is not None:
             if is_begun and not self.is_over:
@@ -200,7 +200,7 @@ def with_connection_close(send: Send) -> Send:
     return send_last
 
 
-def _problem_of(error: Exception, turn: KeyTurn, run: Run, *, is_fenced: bool) -> Problem | None:
+def _problem_of(error: Exception, execution: Execution, run: Run, *, is_fenced: bool) -> Problem | None:
     """Return the response for a request whose run was stopped, or None if the error is the application's own.
 
     Callers retry a write that was not applied. An error of `synod.fenced` proves that only for its own block. It proves
@@ -213,5 +213,5 @@ def _problem_of(error: Exception, turn: KeyTurn, run: Run, *, is_fenced: bool) -
     if isinstance(error, StaleToken):
         return Problem(503, str(error), applied=has_written or not is_fenced, retry_after_s=1)
     if isinstance(error, RunCancelled) or (isinstance(error, LockLost) and run.lost):
-        return Problem(504 if turn.is_late else 503, str(error), applied=True)
+        return Problem(504 if execution.is_late else 503, str(error), applied=True)
     return None

@@ -2,6 +2,7 @@
 
     read_body   buffers the body, before any key is held
     take_key    waits in memory for a key of this instance, or finds that another instance owns it
+    begin       in place of `take_key`, starts a write without a key. A retry first waits for its earlier attempt
     forward     makes one attempt at that owner (`_forwarder`). Ownership can change at any moment, so `take_key` follows again
     run         calls the handler, whose response passes through `_response_guard`
     conclude    deals with a handler that has failed, or has not finished its response
@@ -9,8 +10,8 @@
 Every write takes these steps. A call costs about 0.5% of a small request, so everything that only some writes need is behind a
 condition. `python -m bench.calls` counts the calls, and a test keeps their number down.
 
-The lease's deadline is not cached, because a reconnection can shorten the session timeout. The run, the turn, the body
-and the response are separate objects, because `Run` is public, and the simulator and `KeyedRequests` use the parts
+The lease's deadline is not cached, because a reconnection can shorten the session timeout. The run, the turn, the execution,
+the body and the response are separate objects, because `Run` is public, and the simulator and `KeyedRequests` use the parts
 separately.
 """
 
@@ -29,7 +30,7 @@ from synod.framework.service.hosting import FirstIterationHook, close_streams, c
 from synod.framework.service.instance import AutomaticKey, LocalInstance
 from synod.framework.service.kinds import PATIENCE_S, Handler, Write
 from synod.framework.service.retries import RequestCalls, hide_automatic_key, ids_of
-from synod.framework.shards import CallerLeft, Elsewhere, KeyBusy, KeyTurn
+from synod.framework.shards import CallerLeft, Elsewhere, Execution, KeyBusy, KeylessTurn, KeyTurn
 
 from ._forwarder import Forwarder
 from ._response_guard import ResponseGuard
@@ -81,21 +82,37 @@ class Steps:
             Problem: the write is not acceptable.
         """
         write, upload = self._write, self._write.upload
-        if (chain := write.chain) and self._instance.service + write.key in chain and write.keyed.busy != "share":
+        chain = write.chain
+        if chain and write.key and self._instance.service + write.key in chain and write.keyed.busy != "share":
             raise _waits_for_itself(f"of {write.method} {write.path}" if is_creation_key(write.key) else write.key)
         await upload.read(UPLOAD_S, write.app, write.scope, write.max_body_bytes)
         if chain or write.is_local or b"idempotency-key" in upload.headers:
             write.ids = ids_of(write)
 
-    async def take_key(self) -> KeyTurn | None:
-        """Return a turn whose run has started, or None if `owner` has the key.
+    async def begin(self) -> Execution:
+        """Start a write that needs no owner.
+
+        Raises:
+            Problem: an earlier attempt with its `Idempotency-Key` did not end in time.
+        """
+        write, ownership = self._write, self._instance.ownership
+        turn = KeylessTurn(ownership.keyless, write.key, f"{write.method} {write.path}")
+        if not turn.is_ready:
+            try:
+                await turn.wait(self._key_wait.left_s, write.upload)
+            except (KeyBusy, CallerLeft) as failure:
+                raise await self._without_key(failure) from None
+        return Execution(self._loop, ownership, turn, write.keyed.run_s, write.ids, write.upload)
+
+    async def take_key(self) -> Execution | None:
+        """Start a write that holds its key. Return its execution, or None if `owner` has the key.
 
         Raises:
             Problem: the key did not become free.
         """
         write, ownership = self._write, self._instance.ownership
         keyed, shards = write.keyed, ownership.shards
-        shard = shards[shard_of(write.key, len(shards))] if write.needs_owner else ownership.unowned
+        shard = shards[shard_of(write.key, len(shards))]
         if not shard.is_wanted and keyed.busy != "share" and (owner := ownership.other_owner(shard)) is not None:
             self.owner, self._moved = owner, None
             return None
@@ -104,8 +121,10 @@ class Steps:
             if self._automatic_key is not None:  # only the instance that runs a write needs its hash
                 write.ids = ids_of(write)
         what = f"{write.method} {write.path}"
-        turn = KeyTurn(self._loop, ownership, shard, write.key, keyed.busy, what, keyed.run_s, write.ids, write.upload)
-        if turn.run is None:
+        turn = KeyTurn(
+            self._loop, ownership, shard, write.key, keyed.busy, what, write.ids.idempotency_key, write.upload
+        )
+        if not turn.is_ready:
             turn.request, wait = write, self._key_wait
             is_contended = keyed.busy != "share" and shard.queue.holder_of(write.key) is not None
             try:
@@ -119,7 +138,7 @@ class Steps:
                 raise await self._without_key(failure) from None
             if is_contended:
                 self._note_contention(None)
-        return turn
+        return Execution(self._loop, ownership, turn, keyed.run_s, write.ids, write.upload)
 
     def _note_contention(self, failure: KeyBusy | CallerLeft | None, waited_s: float = 0.0) -> None:
         write, note = self._write, self._instance.contended.note
@@ -139,7 +158,7 @@ class Steps:
         return self._wait
 
     def wait_again(self) -> None:
-        """Give the next `take_key` the whole wait."""
+        """Give the next `take_key` or `begin` the whole wait."""
         self._key_wait.restart()
 
     def add_automatic_key(self, shares: int) -> None:
@@ -174,16 +193,16 @@ class Steps:
         await forwarder.pause()
         return False
 
-    async def run(self, handler: Handler, turn: KeyTurn) -> BaseException | None:
-        """Call the handler, and end the turn. Return what the handler has raised."""
+    async def run(self, handler: Handler, execution: Execution) -> BaseException | None:
+        """Call the handler, and end the execution. Return what the handler has raised."""
         if type(sys.get_asyncgen_hooks().firstiter) is not FirstIterationHook:
             install_generator_hook()
             contain_exits()
-        write, run = self._write, turn.run
+        write, run = self._write, execution.run
         assert run is not None
         if run.idempotency_key is not None:
             handler = self._with_calls(handler, run.idempotency_key, run)
-        response = self.response = ResponseGuard(write.scope, self._send, turn, run)
+        response = self.response = ResponseGuard(write.scope, self._send, execution, run)
         before = CURRENT_RUN.set(run)
         try:
             try:
@@ -192,9 +211,9 @@ class Steps:
                 if run.streams:
                     await close_streams(run.take_streams())
         except BaseException as error:  # noqa: BLE001 -- `conclude` raises it again
-            return turn.end(error)
+            return execution.end(error)
         else:
-            return turn.end(None)
+            return execution.end(None)
         finally:
             CURRENT_RUN.reset(before)
 

@@ -23,16 +23,18 @@ class KeyState:
         key: the key.
         loaded: its encoded state.
         is_write: whether the request holds the key, and can save.
+        is_keyless: whether the request has no key. An empty `key` does not tell, since `DistributedSystem` allows it.
 
     Attributes:
         copy: the dict and the models that the handler reads and changes.
         check_model: raises `UserError` if `set_state` must not store an object.
     """
 
-    __slots__ = ("_is_renewing", "_is_write", "_saving", "check_model", "copy", "key")
+    __slots__ = ("_is_renewing", "_is_write", "_saving", "check_model", "copy", "is_keyless", "key")
 
-    def __init__(self, key: str, loaded: bytes, *, is_write: bool) -> None:
+    def __init__(self, key: str, loaded: bytes, *, is_write: bool, is_keyless: bool = False) -> None:
         self.key = key
+        self.is_keyless = is_keyless
         self.copy = WorkingCopy(key, loaded, can_save=is_write)
         self.check_model: Callable[[WorkingCopy, object], None] | None = None
         self._is_write = is_write
@@ -236,7 +238,7 @@ def _current_state() -> KeyState:
             f"the request for {saves.key} has ended, so this task or thread has no state. To change the state later, "
             "call a function with @app.writes(key=...). To read it, use `await app.state_of(key)`."
         )
-    if type(saves.state) is not KeyState or is_creation_key(saves.key):
+    if type(saves.state) is not KeyState or saves.state.is_keyless or is_creation_key(saves.key):
         raise UserError(
             "a route without a key or with @synod.creates() has no state, because no later request has its key. Give "
             "the route a key, as with key='/items/{id}'. Or change a resource by awaiting a function with "
