@@ -21,7 +21,7 @@ import synod
 from _waiting import wait_until
 from framework.tables.random_programs import Line, Order, Refused
 from framework.tables.shop_world import Shop
-from synod.framework.tables.snapshots._collections import Reservation
+from synod.framework.tables.snapshots._reservation import Reservation
 
 
 @dataclass

@@ -4,6 +4,7 @@
     `_copies`           makes private copies of objects as a snapshot has them
     `_assigned_fields`  finds and undoes the assignments that only the function has made
     `_collections`      merges the changes of private copies into the caller's dicts, lists and sets
+    `_reservation`      keeps two calls from merging into the same part of a collection at once
     `_arguments`        decides which arguments each attempt of a function gets
 
 Start with `Snapshot`.

@@ -37,8 +37,9 @@ from synod.framework.conversion import is_model
 from synod.framework.state import unsaved
 
 from ._assigned_fields import AssignedFields
-from ._collections import Merge, Reservation, changed_keys, entries_of, loose_collections
+from ._collections import MERGE_BY_TYPE, Merge, changed_keys, entries_of, loose_collections
 from ._copies import Copies
+from ._reservation import Reservation
 from ._snapshot import Change, Contents, Snapshot, is_same, write_contents
 
 T = TypeVar("T")
@@ -173,7 +174,8 @@ class Arguments:
         """Prepare the merge that follows the commit. Return False if other code has changed what the function has changed."""
         if self._private is None:
             return True
-        self._merges = [Merge(change, self.original) for change in self._private.changes()]
+        changes = self._private.changes()
+        self._merges = [MERGE_BY_TYPE[type(change.value)](change, self.original) for change in changes]
         if not (parts := {part for merge in self._merges for part in merge.parts}):
             return True
         self._reservation = self._reservation or Reservation()
