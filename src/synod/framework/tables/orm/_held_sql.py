@@ -1,19 +1,30 @@
 """Holds back the commits of Django's ORM until the outcome of an attempt is known.
 
-Nobody knows at its first write whether a view will use a table later, so every attempt holds its writes.
+An *attempt* is one run of a view or a transaction function. If it conflicts with another over one of synod's tables, it is *lost*, and
+the code runs again. The rows that a lost attempt has written through Django must disappear, or they would be written twice. So an
+attempt *holds* its writes: Django believes that they are committed, but the database's transaction stays open until the attempt ends.
+Nobody knows at its first write whether a view will use a table later, so every attempt does that.
+
+`service.adapters._django_orm` patches Django's connections, so that each statement, commit and hook passes through `HeldSql`.
+
+    held transaction   the transaction that stays open in the database. See `_held_transaction`.
+    mark               a savepoint in the held transaction, which stands for the application's latest commit
+    block              what the application regards as a transaction, usually its outermost `transaction.atomic()`
+    hook               a function that the application has passed to `transaction.on_commit`
 
     the application                                  what happens in the database
     -----------------------------------------------  ---------------------------------------------------------------
     only reads                                       nothing changes
-    writes in autocommit mode                        a transaction begins, and each later statement has a savepoint
-    commits a block that has written                 the block's transaction stays open
-    begins a block after that                        the block is a savepoint
+    writes in autocommit mode                        a held transaction begins, and each later statement has a mark
+    commits a block that has written                 the block's transaction becomes the held transaction
+    begins a block after that                        the block starts at a mark in the held transaction
     calls `on_commit`                                the hook waits for the true commit
-    was in a transaction already, as in `TestCase`   the attempt is a savepoint
+    was in a transaction already, as in `TestCase`   the attempt is a savepoint in that transaction
     is the victim of a deadlock over held locks      the attempt restarts, or else it escapes and repeats the statement
 
-The threads of an attempt share one transaction for each database, so that each sees the rows of the others. If two of them
-need it at once, or if the attempt cannot restart any more, everything is committed, and the attempt has *escaped*.
+The threads of an attempt share one held transaction for each database, so that each sees the rows of the others. Holding is impossible
+if two of them need that transaction at once, and pointless if the attempt cannot restart any more. The attempt then *escapes*:
+everything is committed, Django works as it does without synod, and the attempt must not run again.
 """
 
 # ruff: noqa: ANN401 -- objects of Django
@@ -40,42 +51,54 @@ T = TypeVar("T")
 
 Hook = Callable[[], object]
 
+_DeferredHook = tuple[Context, Hook, bool]
+"""What waits for the true commit: the context to call a hook in, the hook, and whether its errors are only logged."""
+
 CURRENT_SQL: Final[ContextVar[HeldSql | None]] = ContextVar("synod_sql", default=None)
+"""Where the patches find the `HeldSql` of the attempt that is running."""
 
 _log = logging.getLogger("synod.state")
 
 _VENDORS: Final = ("sqlite", "postgresql", "mysql")
-"""They have `BEGIN` and `RELEASE SAVEPOINT`."""
+"""The databases whose transactions can be held, because they have `BEGIN` and `RELEASE SAVEPOINT`."""
 
 
 @dataclass
 class _Block:
     """What a connection regards as its open transaction.
 
+    There are three kinds of blocks:
+
+        a *real* block is a transaction of the database, which began during the attempt
+        a *held* block is the part of a held transaction after its mark. A real block becomes one when it commits a write.
+        an *outer* block is a transaction of the attempt's caller, which began before the attempt
+
     Attributes:
-        held: the transaction in which the block is a savepoint. Otherwise, the block is a true transaction.
-        callers_hooks: the number of hooks before the attempt, if the block began earlier than the attempt.
+        held: the transaction of a held block; None for the other kinds.
+        outer_hook_count: how many hooks an outer block had before the attempt; None for the other kinds.
+        writes: what the block has written since its last commit or rollback.
+        is_empty: whether the database's transaction has had no statement yet.
     """
 
     held: HeldTransaction | None = None
-    callers_hooks: int | None = None
+    outer_hook_count: int | None = None
     writes: set[Write] = field(default_factory=set)
     is_empty: bool = True
 
 
 class HeldSql:
-    """The SQL of one attempt. A `with` makes it current. Always call `end`, which may be repeated.
+    """The SQL of one attempt. Run the attempt in a `with` of this object. Always call `end` afterward, which may be repeated.
 
     Args:
-        restart: raises `Restart`, unless the code does not expect to run again.
-        may_restart: returns whether the attempt can still be lost.
-        note_escape: forbids its restart.
         transact: calls a hook after the attempt, so that the hook can still use tables and send tasks.
+        restart: is called after a deadlock. It raises `Restart`, unless the code does not expect to run again.
+        may_restart: returns whether the attempt can still be lost.
+        note_escape: is called when the attempt escapes, and must forbid its restart.
 
     Attributes:
-        is_open: whether writes are still held.
+        is_open: whether writes are still held. That ends with an escape or with `end`.
         has_escaped: whether a write was committed before the end of the attempt.
-        written: the tables that the attempt has written.
+        written: the names of the tables that the attempt has written.
     """
 
     def __init__(
@@ -85,15 +108,17 @@ class HeldSql:
         may_restart: Callable[[], bool] = lambda: True,
         note_escape: Callable[[], None] = lambda: None,
     ) -> None:
-        self._transact, self._may_restart, self._note_escape = transact, may_restart, note_escape
+        self._transact = transact
         self._restart = restart
-        self._lock = threading.RLock()
-        self._held: dict[object, HeldTransaction] = {}  # by database
-        self._blocks: dict[Any, _Block] = {}  # by connection
-        self._hooks: list[tuple[Context, Hook, bool]] = []
+        self._may_restart = may_restart
+        self._note_escape = note_escape
+        self._lock = threading.RLock()  # the attempt may use the ORM in several threads
+        self._held: dict[object, HeldTransaction] = {}  # by `_database_of`
+        self._blocks: dict[Any, _Block] = {}  # by connection; each thread has its own connections
+        self._hooks: list[_DeferredHook] = []
+        self._is_lost = False  # whether `end` has decided to roll back
+        self._has_run_statement = False
         self.is_open = True
-        self._is_lost = False
-        self._is_used = False
         self.has_escaped = False
         self.written: set[str | None] = set()
 
@@ -102,85 +127,106 @@ class HeldSql:
         """Return whether this process may use Django's ORM, and no enclosing attempt holds its SQL."""
         if "django.db.backends.utils" not in sys.modules:
             return False
-        return (current := CURRENT_SQL.get()) is None or not current.is_open
+        enclosing = CURRENT_SQL.get()
+        return enclosing is None or not enclosing.is_open
 
     def __enter__(self) -> None:
-        self._before = CURRENT_SQL.set(self)
+        self._context_token = CURRENT_SQL.set(self)
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
-        CURRENT_SQL.reset(self._before)
+        CURRENT_SQL.reset(self._context_token)
 
     @contextlib.asynccontextmanager
     async def own_thread(self) -> AsyncIterator[None]:
-        """Give the ORM's async methods a thread, as Django does for a request.
+        """Give the ORM's async methods a thread for this attempt alone, as Django does for a request.
 
-        They would share one thread with all other attempts, where one waits for the lock of another that needs that thread.
+        By default, all attempts would share one thread. An attempt that waited there for a lock in the database would block the
+        attempt that holds the lock.
         """
-        library = sys.modules["asgiref.sync"]
-        async with library.ThreadSensitiveContext():
+        asgiref = sys.modules["asgiref.sync"]
+        async with asgiref.ThreadSensitiveContext():
             try:
                 yield
             finally:
-                if self._is_used:
-                    await library.sync_to_async(_close_connections)()
+                if self._has_run_statement:
+                    await asgiref.sync_to_async(_close_connections)()
 
-    # -- what the patches call, in the application's threads ------------------------------------------
+    # -- statements -----------------------------------------------------------------------------------
+    # The patches call the public methods of this section and the next two, in the application's threads. A parameter such
+    # as `execute` or `commit` is Django's original method.
 
     def execute(self, cursor: Any, sql: object, execute: Callable[[], T]) -> T:
-        """Run a statement."""
+        """Run a statement of the application."""
         connection = cursor.db
         if not self.is_open and connection not in self._blocks:
             return execute()
-        self._is_used, write = True, write_of(sql)
+        self._has_run_statement = True
+        write = write_of(sql)  # None for a statement that only reads
         if write is not None:
             self.written.add(write.table)
         try:
-            return self._execute(cursor, write, execute)
+            if connection.autocommit:
+                return self._execute_in_autocommit_mode(cursor, write, execute)
+            self._prepare_in_block(cursor, write)
+            return execute()
         except Exception as error:
             if not (self.is_open and is_deadlock(error)):
                 raise
-            self._restart()
-            if not (connection.autocommit and self._held):
+            self._restart()  # returns only if the attempt cannot restart
+            # In autocommit mode, the earlier statements still have their locks only because synod holds them.
+            is_caused_by_holding = connection.autocommit and bool(self._held)
+            if not is_caused_by_holding:
                 raise
-        with self._lock:  # without synod, the earlier statements would have released their locks
-            self._escape()
-        cursor.cursor = connection.create_cursor(getattr(cursor.cursor, "name", None))  # it may have been adopted
-        return execute()
+        return self._escape_and_repeat(cursor, execute)
 
-    def _execute(self, cursor: Any, write: Write | None, execute: Callable[[], T]) -> T:
+    def _execute_in_autocommit_mode(self, cursor: Any, write: Write | None, execute: Callable[[], T]) -> T:
+        """Run a statement in the held transaction, which the first write begins. Without one, just run the statement."""
         connection = cursor.db
-        if not connection.autocommit:
-            self._prepare_in_block(cursor, write)
-            return execute()
         with self._lock:
-            if (held := self._free_transaction(connection)) is None and write is not None:
-                held = self._hold(connection)
+            held = self._join_or_escape(connection)
+            if held is None and write is not None:
+                held = self._hold_or_escape(connection)
             if held is not None:
-                held.adopt(cursor)
+                held.adopt(cursor)  # another thread may have begun the transaction
                 return held.run_alone(execute, write)
         return execute()
 
     def _prepare_in_block(self, cursor: Any, write: Write | None) -> None:
+        """Prepare the connection's block for a statement, and note the statement in it."""
         connection = cursor.db
-        if (block := self._blocks.get(connection)) is None:
+        block = self._blocks.get(connection)
+        if block is None:  # `begin_block` has not seen it, so it is an outer block
             if connection.needs_rollback or not connection.features.uses_savepoints:
                 return
-            Twin(connection).begin_attempt()
-            block = self._blocks[connection] = _Block(callers_hooks=len(connection.run_on_commit))
+            Twin(connection).begin_attempt()  # the savepoint to which a lost attempt returns
+            block = _Block(outer_hook_count=len(connection.run_on_commit))
+            self._blocks[connection] = block
         elif block.held is not None:
             block.held.adopt(cursor)
         elif block.is_empty and connection.vendor == "sqlite":
-            Twin(connection).begin_attempt()
+            Twin(connection).begin_attempt()  # if the block is held later, SQLite undoes it with this savepoint
         block.is_empty = False
         if write is not None:
             block.writes.add(write)
 
-    def begin_block(self, connection: Any, begin: Callable[[], None]) -> None:
-        """Leave autocommit mode."""
+    def _escape_and_repeat(self, cursor: Any, execute: Callable[[], T]) -> T:
+        """Resolve a deadlock: commit the held writes, which releases their locks, and run the failed statement again."""
         with self._lock:
-            if (held := self._free_transaction(connection)) is not None:
+            self._escape()
+        # `adopt` may have moved the cursor to the connection of another thread. Move it back.
+        cursor.cursor = cursor.db.create_cursor(getattr(cursor.cursor, "name", None))
+        return execute()
+
+    # -- blocks ---------------------------------------------------------------------------------------
+    # `transaction.atomic()` calls `begin_block`, then `commit` or `roll_back`, and then `end_block`.
+
+    def begin_block(self, connection: Any, begin: Callable[[], None]) -> None:
+        """Leave autocommit mode. This begins a held block if there is a held transaction, and otherwise a real block."""
+        with self._lock:
+            held = self._join_or_escape(connection)
+            if held is not None:
                 held.mark()
-                connection.autocommit = False
+                connection.autocommit = False  # only Django's view changes
                 self._blocks[connection] = _Block(held)
                 return
         begin()
@@ -188,128 +234,162 @@ class HeldSql:
             self._blocks[connection] = _Block()
 
     def commit(self, connection: Any, commit: Callable[[], None]) -> None:
-        """Commit a block as far as the application can tell."""
-        if (block := self._blocks.get(connection)) is None:
+        """Commit a block as far as the application can tell. A violated constraint raises its error now, as in a true commit."""
+        block = self._blocks.get(connection)
+        if block is None:
             commit()
             return
         with self._lock:
-            if block.callers_hooks is not None:
+            # First decide whether the block's writes are held.
+            if block.outer_hook_count is not None:  # holding it would hold the caller's own writes too
                 del self._blocks[connection]
                 if block.writes:
                     self._escape()
             elif block.held is not None:
                 block.held.check(block.writes)
-            elif block.writes:
+            elif block.writes:  # a real block, which becomes a held one
                 if self._may_hold(connection):
                     check_constraints(Twin(connection).connection, block.writes)
-                block.held = self._hold(connection)
+                block.held = self._hold_or_escape(connection)
             block.writes.clear()
+
+            # Then commit, or pretend to.
             if block.held is None:
                 commit()
                 block.is_empty = True
             else:
                 block.held.mark()
-                connection.run_commit_hooks_on_set_autocommit_on = True
+                connection.run_commit_hooks_on_set_autocommit_on = True  # as Django's own `commit` does
+
+            # Django would call the block's hooks next. Take them away while the attempt can still be lost.
             if self.is_open and self._may_restart():
-                self._hooks += [(copy_context(), hook, is_robust) for _, hook, is_robust in connection.run_on_commit]
+                for _savepoints, hook, is_robust in connection.run_on_commit:
+                    self._hooks.append((copy_context(), hook, is_robust))
                 connection.run_on_commit = []
 
     def roll_back(self, connection: Any, roll_back: Callable[[], None]) -> None:
-        """Roll back a block."""
-        if (block := self._blocks.get(connection)) is not None:
-            block.writes.clear()
-            if block.held is not None:
-                block.held.return_to_mark()
-                connection.needs_rollback, connection.run_on_commit = False, []
-                return
-            block.is_empty = True
-            if block.callers_hooks is not None:
-                del self._blocks[connection]
+        """Roll back a block. A held block returns to its mark, so that the attempt's earlier commits stay."""
+        block = self._blocks.get(connection)
+        if block is None:
+            roll_back()
+            return
+        block.writes.clear()
+        if block.held is not None:
+            block.held.return_to_mark()
+            connection.needs_rollback = False  # as Django's own `rollback` does
+            connection.run_on_commit = []
+            return
+        block.is_empty = True
+        if block.outer_hook_count is not None:
+            del self._blocks[connection]
         roll_back()
 
     def end_block(self, connection: Any, end: Callable[[], None]) -> None:
-        """Return to autocommit mode."""
+        """Return to autocommit mode. After a held block, only Django's view changes."""
         with self._lock:
             block = self._blocks.pop(connection, None)
-            if is_held := block is not None and block.held is not None:
+            was_held = block is not None and block.held is not None
+            if was_held:
                 connection.autocommit = True
-                if self.is_open and not self._may_restart():  # a block of `synod.fenced` must be durable now
-                    self._escape()
-                elif not self.is_open:
+                if not self.is_open:  # holding has ended during the block, and its transaction was left open
                     self._end_transactions()
-        if not is_held:
+                elif not self._may_restart():  # a block of `synod.fenced` must be durable now
+                    self._escape()
+        if not was_held:
             end()
-        elif connection.run_commit_hooks_on_set_autocommit_on:
+        elif connection.run_commit_hooks_on_set_autocommit_on:  # as Django's own `set_autocommit` does
             connection.run_commit_hooks_on_set_autocommit_on = False
             connection.run_and_clear_commit_hooks()
 
     def note_close(self, connection: Any) -> None:
         """Discard the block of a connection that is being closed."""
         with self._lock:
-            if (block := self._blocks.pop(connection, None)) is not None and block.held is not None:
-                block.held.return_to_mark()
-                if not self.is_open:
-                    self._end_transactions()
+            block = self._blocks.pop(connection, None)
+            if block is None or block.held is None:  # closing the connection rolls it back
+                return
+            block.held.return_to_mark()
+            if not self.is_open:  # as in `end_block`
+                self._end_transactions()
+
+    # -- hooks ----------------------------------------------------------------------------------------
 
     def note_hook_in_block(self, connection: Any) -> None:
-        """Begin the attempt's part of its caller's transaction, if a hook comes before any statement."""
+        """Notice an outer block before the attempt adds a hook to it, so that a lost attempt can remove that hook."""
         if self.is_open and connection not in self._blocks:
             with connection.cursor() as cursor:
                 self._prepare_in_block(cursor, None)
 
     def defer(self, hook: Hook, *, is_robust: bool) -> bool:
-        """Keep a hook that Django would call at once. Return False if there is no commit to wait for."""
+        """Keep a hook that Django would call at once, in autocommit mode. Return False if there is no commit to wait for."""
         with self._lock:
-            if is_deferred := self.is_open and (bool(self._held) or self._may_restart()):
+            must_wait = self.is_open and (bool(self._held) or self._may_restart())
+            if must_wait:
                 self._hooks.append((copy_context(), hook, is_robust))
-            return is_deferred
+            return must_wait
 
-    # -- transactions ---------------------------------------------------------------------------------
+    # -- held transactions; the caller has the lock ---------------------------------------------------
 
-    def _is_busy(self, held: HeldTransaction) -> bool:
-        return any(block.held is held for block in [*self._blocks.values()])
+    def _is_in_block(self, held: HeldTransaction) -> bool:
+        """Return whether a thread is inside a block of this transaction."""
+        blocks = list(self._blocks.values())  # a copy, because threads add blocks without the lock
+        return any(block.held is held for block in blocks)
 
-    def _free_transaction(self, connection: Any) -> HeldTransaction | None:
-        """Return the transaction that a connection in autocommit mode must use."""
+    def _join_or_escape(self, connection: Any) -> HeldTransaction | None:
+        """Return the held transaction that a connection in autocommit mode must use, or None if its database has none.
+
+        Escape and return None if the attempt cannot restart any more, or if another thread is inside a block of that transaction.
+        A rollback of that block would undo this connection's statements too.
+        """
         if not self.is_open or not self._held:
             return None
         held = self._held.get(_database_of(connection))
-        if self._may_restart() and (held is None or not self._is_busy(held)):
-            return held
-        self._escape()
-        return None
+        if not self._may_restart() or (held is not None and self._is_in_block(held)):
+            self._escape()
+            return None
+        return held
 
     def _may_hold(self, connection: Any) -> bool:
-        """An event loop that waits for a lock would keep the lock's holder from committing."""
-        is_possible = connection.vendor in _VENDORS and running_loop() is None
-        return self.is_open and is_possible and _database_of(connection) not in self._held and self._may_restart()
+        """Return whether a connection may begin the held transaction of its database."""
+        if connection.vendor not in _VENDORS:
+            return False
+        if (
+            running_loop() is not None
+        ):  # an event loop that waits for a lock would keep the lock's holder from committing
+            return False
+        return self.is_open and _database_of(connection) not in self._held and self._may_restart()
 
-    def _hold(self, connection: Any) -> HeldTransaction | None:
+    def _hold_or_escape(self, connection: Any) -> HeldTransaction | None:
+        """Begin a held transaction on a connection, and return it. If that is not possible, escape and return None."""
         if not self._may_hold(connection):
             self._escape()
             return None
-        held = self._held[_database_of(connection)] = HeldTransaction(connection, self)
+        held = HeldTransaction(connection, self)
+        self._held[_database_of(connection)] = held
         return held
 
     def _escape(self) -> None:
+        """Commit what is held, and hold nothing more."""
         if self.is_open:
-            self.is_open, self.has_escaped = False, True
+            self.is_open = False
+            self.has_escaped = True
             self._note_escape()
             self._end_transactions()
 
     def _end_transactions(self) -> None:
-        """End each transaction, except one in which a thread is inside a block. `end_block` ends that one."""
-        with contextlib.ExitStack() as stack:
-            for database, held in [*self._held.items()]:
-                if not self._is_busy(held):
-                    stack.callback(self._held.pop(database).end, is_lost=self._is_lost)
+        """Commit or roll back each held transaction. If a thread is inside a block of one, `end_block` ends that one later."""
+        with contextlib.ExitStack() as endings:  # it ends all of them, even if one raises an error
+            for database, held in list(self._held.items()):
+                if not self._is_in_block(held):
+                    del self._held[database]
+                    endings.callback(held.end, is_lost=self._is_lost)
 
     # -- the outcome ----------------------------------------------------------------------------------
 
     def locked_vendors(self) -> set[str]:
         """Return the kinds of the databases in which the attempt has uncommitted writes."""
-        in_blocks = {connection.vendor for connection, block in [*self._blocks.items()] if block.writes}
-        return in_blocks | {held.vendor for held in [*self._held.values()]}
+        in_blocks = {connection.vendor for connection, block in list(self._blocks.items()) if block.writes}
+        in_held_transactions = {held.vendor for held in list(self._held.values())}
+        return in_blocks | in_held_transactions
 
     @property
     def is_pending(self) -> bool:
@@ -317,17 +397,20 @@ class HeldSql:
         return bool(self._held or self._hooks or self._blocks)
 
     def end(self, *, is_lost: bool) -> None:
-        """Roll back, or commit and call the hooks. Raise the error of a commit or a hook."""
+        """Roll back a lost attempt. Otherwise commit, and call the hooks. Raise the error of a commit or a hook."""
         with self._lock:
-            if self.is_open:
-                self.is_open, self._is_lost = False, is_lost
-            hooks, self._hooks = self._hooks, []
-            for connection, block in [*self._blocks.items()]:
-                if block.held is None:
-                    del self._blocks[connection]
-                    if block.callers_hooks is not None and self._is_lost:
-                        Twin(connection).undo_attempt()
-                        del connection.run_on_commit[block.callers_hooks :]
+            if self.is_open:  # otherwise an escape or an earlier call has decided the outcome
+                self.is_open = False
+                self._is_lost = is_lost
+            hooks = self._hooks
+            self._hooks = []
+            for connection, block in list(self._blocks.items()):
+                if block.held is not None:  # a thread is still inside it, and will call `end_block`
+                    continue
+                del self._blocks[connection]
+                if self._is_lost and block.outer_hook_count is not None:  # undo only the attempt's part of it
+                    Twin(connection).undo_attempt()
+                    del connection.run_on_commit[block.outer_hook_count :]
             self._end_transactions()
         if self._is_lost:
             return
@@ -341,12 +424,16 @@ class HeldSql:
 
     async def end_in_thread(self, *, is_lost: bool) -> None:
         """Call `end` without blocking the event loop."""
-        if (ending := self.start_end(is_lost=is_lost)) is not None:
+        ending = self.start_end(is_lost=is_lost)
+        if ending is not None:
             await asyncio.shield(asyncio.wrap_future(ending))
 
     def start_end(self, *, is_lost: bool) -> Future[None] | None:
-        """Call `end` in a new thread, because the threads of a pool may all be waiting for this attempt's locks."""
-        if self._lock.acquire(blocking=False):
+        """Call `end` in a new thread, and return its future. Return None if there is nothing to end.
+
+        A shared pool would not do, because all of its threads may be waiting for this attempt's locks in the database.
+        """
+        if self._lock.acquire(blocking=False):  # the caller may be an event loop, which must not wait for a statement
             try:
                 if not self.is_pending:
                     self.is_open = False
@@ -361,13 +448,16 @@ class HeldSql:
                 _close_connections()
 
         pool = ThreadPoolExecutor(1, "synod-sql")
-        ending = Context().run(pool.submit, end)
+        ending = Context().run(pool.submit, end)  # the thread must not inherit the attempt's context variables
         pool.shutdown(wait=False)
         return ending
 
 
 def _database_of(connection: Any) -> object:
-    """Two aliases of one database must share a transaction, or one would wait for the locks of the other."""
+    """Return a value that is equal for all connections to one database.
+
+    Two aliases of one database must share a held transaction, or one would wait for the locks of the other.
+    """
     settings = connection.settings_dict
     if connection.vendor == "sqlite":
         return connection.alias if connection.is_in_memory_db() else ("sqlite", str(settings["NAME"]))
