@@ -1,14 +1,18 @@
-"""A write to a server under a lock, which lasts for as long as the server may run it.
+"""Keeps a key locked for as long as a server may still be running a write to that key.
 
-A server usually continues a write whose caller has timed out or was canceled. So the write stays connected in a task of its own,
-and its key stays locked until one of these happens:
+A server usually continues a write whose caller has timed out or was canceled. Such a write is *abandoned*. If the caller unlocked
+the key at once, the key's next write could overlap with the abandoned one. So a `LockedWrite` sends the write in a task of its own,
+which keeps waiting for the response after the caller has left.
+
+`_sender` creates the `LockedWrite`, and keeps the key's lock until the future `ended` is done. That is when one of these happens:
 
     the server responds, or closes the connection
     the write is canceled before a server has received it
-    the time limit of the write passes
+    the write is abandoned, and its time limit passes
     the system is closed, which lets its session expire
 
-Canceling the task of a sent write does not end it. `asyncio.run` cancels all tasks, and the server does not notice that.
+The task itself can be canceled too, because `asyncio.run` cancels all tasks at its end. No response can arrive after that, but the
+server may still be running the write. So the key then stays locked until the time limit.
 """
 
 from __future__ import annotations
@@ -22,15 +26,17 @@ _log = logging.getLogger("synod.service")
 
 
 class LockedWrite:
-    """Starts the write.
+    """One write, which starts when this object is created.
 
     Args:
         sending: sends the write, and returns its response.
-        abandon: prevents further requests, and returns until when a server may run the write; None if no server does.
+        abandon: is called when nobody waits for the response any more. It prevents further requests, such as that of a redirect.
+            It returns the end of the time limit on the event loop's clock, or None if no server is running the write.
         address: the server's URL, for the log.
-        write_s_max: the time limit, for the log.
+        write_s_max: the length of the time limit, for the log.
 
     Attributes:
+        task: runs `sending`.
         ended: done when the key may be unlocked.
     """
 
@@ -39,17 +45,18 @@ class LockedWrite:
     ) -> None:
         self.task = asyncio.create_task(sending)
         self.ended: asyncio.Future[None] = self.task.get_loop().create_future()
-        self._abandon, self._address, self._write_s_max = abandon, address, write_s_max
-        self._time_limit: asyncio.TimerHandle | None = None
+        self._abandon = abandon
+        self._address = address
+        self._write_s_max = write_s_max
+        self._time_limit: asyncio.TimerHandle | None = None  # starts when the write is abandoned
         self.task.add_done_callback(self._on_task_done)
 
-    async def response(self) -> Any:  # noqa: ANN401 - of either library
+    async def response(self) -> Any:  # noqa: ANN401 -- httpx's type or httpx2's
         """Return the response. If the caller stops waiting while a server has the write, the task continues."""
         try:
-            await asyncio.wait([self.task])
+            await asyncio.wait([self.task])  # unlike `await self.task`, this does not pass a cancellation on
         except asyncio.CancelledError:
-            if not self._leave_to_server():
-                self.end()
+            self._stop_waiting()
             raise
         if self.task.cancelled():
             raise ConnectionAbortedError("this system was closed")
@@ -63,22 +70,29 @@ class LockedWrite:
         if not self.ended.done():
             self.ended.set_result(None)
 
-    def _leave_to_server(self) -> bool:
-        """Return whether a server may still run the write. If so, start the time limit."""
-        if self.ended.done():
-            return False
-        if self._time_limit is None and (end := self._abandon()) is not None:
-            self._time_limit = self.task.get_loop().call_at(end, self._give_up)
-        return self._time_limit is not None
-
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
-        if not task.cancelled():
-            task.exception()  # a caller that has stopped waiting already knows that the outcome is unknown
-        elif self._leave_to_server():
+        if task.cancelled():
+            self._stop_waiting()
             return
+        # Keep asyncio from logging an error that nobody has read. A caller that has left knows that the outcome is unknown.
+        task.exception()
         self.end()
 
+    def _stop_waiting(self) -> None:
+        """Abandon the write. It ends now if no server is running it, and otherwise at the time limit at the latest."""
+        if self.ended.done():
+            self.end()  # the task may have survived its first cancellation
+            return
+        if self._time_limit is not None:  # it was abandoned before
+            return
+        deadline = self._abandon()
+        if deadline is None:
+            self.end()
+        else:
+            self._time_limit = self.task.get_loop().call_at(deadline, self._give_up)
+
     def _give_up(self) -> None:
+        """End an abandoned write whose time limit has passed, so that a hung server cannot block the key forever."""
         self.end()
         _log.warning(
             "%s has not responded to a write within %g s, so the key is unlocked, and its next write may overlap. "
