@@ -151,6 +151,18 @@ async def test_calls_that_share_a_counter_a_queue_and_a_log_lose_no_change(synod
     assert (counts, queue, sorted(log)) == ({"done": 20}, [], [*range(20)])
 
 
+async def test_a_key_whose_value_is_an_ellipsis_is_added_and_deleted_like_any_other(synod_cell):
+    shop, fields = Shop(Order), {"old": ...}
+
+    async def rename(fields):
+        await shop.table.add(Order(id=1))
+        fields["new"] = fields.pop("old")
+
+    async with shop.app.connect():
+        await shop.transact(rename, fields)
+    assert fields == {"new": ...}
+
+
 async def test_a_released_part_goes_to_the_oldest_call_that_still_waits():
     first, gone, second, third = (Reservation() for _ in range(4))
     await first.take({(0, "count")})

@@ -36,7 +36,7 @@ from ._snapshot import Change, Contents, is_same, write_contents
 Original = Callable[[object], Any]
 """Returns the caller's object for a private copy. It returns any other value as it is."""
 
-_ABSENT: Final = ...
+_ABSENT: Final = object()
 """Stands for the value of a key that a dict does not have."""
 
 
