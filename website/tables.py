@@ -8,9 +8,9 @@ import json
 
 import synod
 from synod.admin.findings._kinds import KINDS, NOTES
-from synod.integrations.telemetry._metrics import ATTRIBUTES, METRICS
 from synod.server import CONFIG_HELP, config_keys
 from synod.server._metrics import FAMILIES, LABELS
+from synod.telemetry._metrics import ATTRIBUTES, METRICS
 
 from .markup import code, document, entries, prose, table
 

@@ -80,7 +80,7 @@ from ._paths import (
     STATE_PATH,
     state_znode_name,
 )
-from ._telemetry import Attributes, Hook, Sink, Span, find_telemetry, hook, measure, span
+from ._telemetry import Attributes, Hook, Sink, Span, hook, measure, span
 from ._text import counted, printable, read_json, shortened, text_of
 from ._toml import Commented, InlineTable, format_toml, parse_toml
 from ._types import (
@@ -180,7 +180,6 @@ __all__ = [
     "call_locked",
     "counted",
     "error_for_code",
-    "find_telemetry",
     "format_toml",
     "hook",
     "host_of",

@@ -1,8 +1,7 @@
 """The plug-in point for metrics and traces, which are discarded unless the application uses OpenTelemetry.
 
-Other packages call `measure` and `span` and never import OpenTelemetry. Each connect calls `find_telemetry`. If the
-application has imported OpenTelemetry by then, `synod.integrations.telemetry` becomes the sink. Otherwise nothing is
-imported, and a call costs one comparison with None.
+Other packages call `measure` and `span` and never import OpenTelemetry. If the application has imported it when it connects,
+`synod.telemetry` sets the sink. Otherwise a call costs one comparison with None.
 
 Hot paths inline that comparison: `if hook.sink is not None: hook.sink.measure(...)`.
 """
@@ -10,8 +9,6 @@ Hot paths inline that comparison: `if hook.sink is not None: hook.sink.measure(.
 from __future__ import annotations
 
 import contextlib
-import importlib
-import sys
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from typing import Final, Protocol
@@ -108,10 +105,3 @@ def span(name: str, *, is_root: bool = False, **attributes: str | float | bool) 
         attributes: any values.
     """
     return _NO_SPAN if hook.sink is None else hook.sink.span(name, attributes, is_root=is_root)
-
-
-def find_telemetry() -> None:
-    """Send measurements to OpenTelemetry if this program has imported it. This never fails."""
-    if hook.sink is None and "opentelemetry" in sys.modules:
-        with contextlib.suppress(Exception):  # another package of this name, or too old a version
-            hook.sink = importlib.import_module("synod.integrations.telemetry").sink()

@@ -1,4 +1,4 @@
-"""Adapters for other libraries: APScheduler, Celery, OpenTelemetry and pytest.
+"""Adapters for other libraries: APScheduler, Celery and pytest.
 
 Each one is imported only by programs that use its library. The Django application is `synod.django`.
 """

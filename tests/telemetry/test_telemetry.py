@@ -22,9 +22,11 @@ from website import tables
 import synod
 from _docs import example, page, printed
 from _waiting import wait_until
-from synod.base import find_telemetry, hook, measure, span
+from synod.base import hook, measure, span
 from synod.framework.http.transport._tracing import failed_attempt, observed
-from synod.integrations.telemetry import METRICS, OpenTelemetry, _opentelemetry
+from synod.telemetry import _opentelemetry, find_telemetry
+from synod.telemetry._metrics import METRICS
+from synod.telemetry._opentelemetry import OpenTelemetry
 
 PAGE = page("reference/metrics")
 
@@ -167,7 +169,7 @@ def test_a_program_without_opentelemetry_loads_nothing():
     before = (
         "import sys, synod\nfrom synod.base import hook\n"
         "with synod.local() as cell: cell.exists('/')\n"
-        "print(hook.sink, 'opentelemetry' in sys.modules, 'synod.integrations.telemetry' in sys.modules)\n"
+        "print(hook.sink, 'opentelemetry' in sys.modules, 'synod.telemetry._opentelemetry' in sys.modules)\n"
     )
     done = subprocess.run([sys.executable, "-c", before + code], capture_output=True, text=True, check=False)
     assert done.stdout.splitlines() == ["None False False", *printed(code)], done.stderr
