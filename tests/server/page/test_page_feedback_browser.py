@@ -96,6 +96,12 @@ def lose_response(route):
     route.abort()
 
 
+def send_twice(route):
+    """Do what Chromium does if a connection that it has used before closes without a response."""
+    route.fetch()
+    route.continue_()
+
+
 def test_a_change_that_is_on_its_way_cannot_be_canceled(bank, open_tab):
     page, held = open_tab("#state"), []
     page.route("**/operator/record", lambda route: held.append(route))
@@ -140,12 +146,6 @@ def test_a_lost_response_is_an_unknown_outcome(bank, open_tab):
 
 
 def test_a_record_that_holds_the_operators_value_counts_as_saved(bank, open_tab):
-    """A browser repeats a request whose connection breaks. The second request then conflicts with the first."""
-
-    def send_twice(route):
-        route.fetch()
-        route.continue_()
-
     page = open_tab("#state")
     for balance, failure in enumerate((lose_response, send_twice)):
         page.route("**/operator/record", failure, times=1)
@@ -155,6 +155,21 @@ def test_a_record_that_holds_the_operators_value_counts_as_saved(bank, open_tab)
         page.get_by_text("/accounts/resent was saved.").wait_for()
         page.locator(".found").wait_for(state="hidden")
         assert balance_of(bank, "resent") == balance
+
+
+def test_a_request_that_the_browser_repeats_is_not_called_rejected(bank, open_tab):
+    """The repetition would conflict with the version that the first request has published."""
+    page = open_tab("#settings")
+    dialog = change_fee(page, "4")
+    validate, confirm = (dialog.get_by_role("button", name=name) for name in ("Validate", "Publish"))
+    validate.click()
+    confirm.wait_for()
+    page.route("**/operator/settings", send_twice, times=1)
+    confirm.click()
+    dialog.get_by_role("alert").get_by_text("The change may have been applied.").wait_for()
+    validate.click()
+    dialog.get_by_role("status").get_by_text("→ 4").wait_for()
+    assert json.loads(bank.client.get(SETTINGS)[0])["values"]["fee"] == 4
 
 
 @pytest.mark.parametrize(

@@ -52,7 +52,7 @@ export const operate = async (action, body) => {
     response = await fetch(ROOT + "operator/" + action, {
       method: "POST",
       headers: { "Content-Type": "application/json" },
-      body: JSON.stringify(body),
+      body: JSON.stringify({ ...body, request_id: crypto.getRandomValues(new Uint32Array(4)).join("-") }),
       signal: AbortSignal.timeout(ACTION_MS),
     });
     text = await response.text();

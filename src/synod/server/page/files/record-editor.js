@@ -48,7 +48,6 @@ export const editRecord = (path, record, isDeletion, done) => {
       const { found } = await fetched("state", "?" + new URLSearchParams({ path, key })).catch(() => ({}));
       const latest = found && (found.digest ?? ""); // null if it was deleted; no state has an empty digest
       if (latest !== undefined && latest !== seen) {
-        // This can follow a refusal too: a browser repeats a request whose connection breaks, and the repetition conflicts.
         if (holds(found, state)) return succeed("");
         seen = latest;
         newer.replaceChildren(...newerValue(found, mayBeOwn));
