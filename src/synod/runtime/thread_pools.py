@@ -67,7 +67,7 @@ def observe_executors(observer: Callable[[Executor, Future[Any]], None]) -> None
 
 @functools.cache
 def _patch_executor(kind: type[Executor]) -> None:
-    submit = kind.submit
+    submit: Callable[..., Future[Any]] = kind.submit
 
     @functools.wraps(submit)
     def patched(executor: Executor, job: Callable[..., T], /, *args: object, **kwargs: object) -> Future[T]:
