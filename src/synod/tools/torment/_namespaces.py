@@ -62,7 +62,7 @@ class NetworkNamespaces:
         self._before = os.open(OWN, os.O_RDONLY | os.O_CLOEXEC)
         for i in (*ids, CLIENTS):
             with _refusal_as_not_started():
-                os.unshare(os.CLONE_NEWNET)
+                os.unshare(os.CLONE_NEWNET)  # type: ignore[attr-defined, unused-ignore]  # only on Linux
             self._namespaces[i] = os.open(OWN, os.O_RDONLY | os.O_CLOEXEC)
         _ip("link set lo up", "link add br0 type bridge", "link set br0 up")
         _route_loopback("br0")
@@ -216,7 +216,7 @@ def _run(*command: str, told: str = "") -> str:
 
 def _enter(space: int) -> None:
     with _refusal_as_not_started():
-        os.setns(space, os.CLONE_NEWNET)
+        os.setns(space, os.CLONE_NEWNET)  # type: ignore[attr-defined, unused-ignore]  # only on Linux
 
 
 @contextlib.contextmanager
