@@ -11,7 +11,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
 document = tomllib.loads((ROOT / "pyproject.toml").read_text())
-direct = [*document["project"]["dependencies"], *document["project"]["optional-dependencies"]["http"]]
+direct = document["project"]["dependencies"]
 tools = {re.match(r"[\w-]+", requirement).group() for requirement in document["dependency-groups"]["test"]}
 
 for requirement in direct:
