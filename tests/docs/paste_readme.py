@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -62,7 +63,7 @@ class Terminal:
             **{key: value for key, value in os.environ.items() if not key.startswith(("SYNOD_", "PYTHON"))},
             "HOME": str(home),
             "PWD": str(ROOT),
-            "PATH": "/usr/bin:/bin",
+            "PATH": f"{sys.base_prefix}/bin:/usr/bin:/bin",  # the system's own python3 may be too old
             "PIP_CONSTRAINT": str(ROOT / "constraints.txt"),
         }
 
