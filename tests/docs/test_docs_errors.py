@@ -9,7 +9,7 @@ from website import tables
 
 import synod
 import synod.framework.distributed_system.workers
-import synod.framework.keys
+import synod.framework.service.keys
 import synod.jobs
 import synod.recipes
 import synod.service

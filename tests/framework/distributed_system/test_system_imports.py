@@ -44,7 +44,7 @@ with synod.DistributedSystem(["node1"], handler=lambda request, system: request.
     assert system.process_request(synod.Request("write", "a", 1)).value == 2
 """
 
-OF_SERVICES = ("synod.framework.service", "synod.framework.tables", "synod.framework.keys", "synod.framework.shards")
+OF_SERVICES = ("synod.framework.service", "synod.framework.tables", "synod.framework.shards")
 
 
 def output_of(program):

@@ -14,7 +14,6 @@ UNUSED = [
     "synod.framework.balance",
     "synod.framework.distributed_system",
     "synod.framework.jobs",
-    "synod.framework.keys",
     "synod.framework.service.request_locks",
     "synod.framework.http.transport",
     "synod.framework.settings",

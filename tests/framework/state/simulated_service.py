@@ -15,7 +15,7 @@ import pytest
 
 import synod
 from _old_znodes import age_by_seed
-from framework.keys.saving.state_history import Request
+from framework.service.keys.saving.state_history import Request
 from framework.service.shop_world import SHARDS, repeatable, until
 from synod.base import SECOND, STATE_BUCKETS
 from synod.framework.http.asgi import UNAPPLIED

@@ -25,7 +25,7 @@ from starlette.routing import Mount, Route
 
 import synod
 from framework.django_urls import urls
-from framework.keys.state.pipeline_world import Shop, outcomes
+from framework.service.keys.state.pipeline_world import Shop, outcomes
 from framework.service_kinds import both_kinds
 from framework.state.state_world import once, problem, serving, shop, shop_api
 

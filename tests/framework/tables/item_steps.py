@@ -21,7 +21,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 import synod
-from framework.keys.saving.state_history import EMPTY
+from framework.service.keys.saving.state_history import EMPTY
 from framework.tables.item_values import (
     DEFAULTS,
     VALUES,

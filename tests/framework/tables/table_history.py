@@ -24,9 +24,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from framework.keys.saving.state_history import EMPTY, Attempt, Request
-from framework.keys.transactions import transaction_history
-from framework.keys.transactions.transaction_history import Transaction
+from framework.service.keys.saving.state_history import EMPTY, Attempt, Request
+from framework.service.keys.transactions import transaction_history
+from framework.service.keys.transactions.transaction_history import Transaction
 from framework.tables.item_values import ITEMS, groups_of, matches
 
 EXPIRING = "l"

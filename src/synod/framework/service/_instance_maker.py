@@ -17,11 +17,11 @@ from synod.framework.http.asgi import App
 
 from ._calls import Calls, deliver
 from ._django_sessions import TEMPLATE as SESSIONS_TEMPLATE
-from ._load_keys import load_keys
 from ._service_keys import ServiceKeys
 from ._service_state import ServiceState
 from .adapters import adapt
 from .instance import InstanceSettings
+from .keys import KeyedInstance
 from .routes import Keyed
 from .transactions import adapt_thread_pools
 
@@ -112,7 +112,7 @@ class InstanceMaker:
             key_table=table,
             task_key=self._keys.functions.task_key,
             deliver=partial(deliver, calls.serve),
-            keys=lambda instance: load_keys().KeyedInstance(instance, self._state.specs),
+            keys=partial(KeyedInstance, specs=self._state.specs),
             has_own_keys=self._keys.has_own_keys,
             catalog=calls.catalog,
         )

@@ -1,4 +1,4 @@
-"""What the commands, the runner and the older modes use of a service. `synod.service` publishes every name of the package itself."""
+"""What the commands and the runner use of a service. `synod.service` publishes every name of the package itself."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from ._service import (
     tables_of,
     use_admission,
 )
-from ._state_reads import SLASH_HINT, StateReads
 from .admission import ThreadPools
 from .hosting import SUPERVISOR_CELL, server_cell
 from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
@@ -28,12 +27,10 @@ __all__ = [
     "PORT_SERVED",
     "READY_PATH",
     "RENAME_ADVICE",
-    "SLASH_HINT",
     "SUPERVISOR_CELL",
     "DjangoSession",
     "Model",
     "SessionTable",
-    "StateReads",
     "ThreadPools",
     "all_services",
     "follow_drain",

@@ -15,9 +15,9 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import partial
 from types import EllipsisType, TracebackType
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar, overload
+from typing import Any, Final, ParamSpec, Self, TypeVar, overload
 from weakref import WeakValueDictionary
 from wsgiref.types import WSGIApplication
 
@@ -55,7 +55,7 @@ from ._dispatcher import Dispatcher
 from ._django_project import named_service, needs_session_table, shows_django
 from ._django_sessions import DEFAULT_TTL_S, TEMPLATE, DjangoSession, SessionTable
 from ._instance_maker import InstanceMaker
-from ._load_keys import LazyKeys, load_keys
+from ._key_reads import KeyReads
 from ._service_keys import RouteKey, ServiceKeys
 from ._service_lifespan import ServiceLifespan
 from ._service_state import ServiceState
@@ -76,14 +76,10 @@ from .instance import (
     WebSocketStart,
     declared_models,
 )
+from .keys import FunctionDecorator, KeyedFunction, View, new_call
 from .routes import Keyed, Mark, Spelling, checked_concurrency, stored_shape
 from .steps import UnprotectedWrites, run_without_key
 from .tasks import CallLimits, run_calls
-
-if TYPE_CHECKING:
-    from synod.framework import keys
-else:
-    keys = LazyKeys()
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -266,6 +262,7 @@ class Service:
         self._lifespan = ServiceLifespan(name, self._lifecycle, self._access, self._serves_jobs)
         max_body_bytes = checked_limit(max_body_bytes)
         self._reads = StateReads(name, self._keys, self._access, lambda: self._state.options)
+        self._key_reads = KeyReads(self._reads)
         self._calls = Calls(name, self._keys, self._lifecycle, self._access, max_body_bytes)
         self._dispatcher = Dispatcher(
             self._app,
@@ -295,7 +292,7 @@ class Service:
         name: str | None = None,
         concurrency: int | None = None,
         attempts: int | None = None,
-    ) -> keys.FunctionDecorator:
+    ) -> FunctionDecorator:
         """Turn a function into a keyed function, whose calls run one at a time for each key.
 
         You can call the function in any instance, in a job, or inside `Service.connect`. It runs in the instance that
@@ -348,13 +345,13 @@ class Service:
         keyed = Keyed(key, busy, wait_s, run_s, read_only).checked()
         limits = CallLimits(concurrency, attempts).checked()
 
-        def add(function: Callable[P, Any]) -> keys.KeyedFunction[P, Any]:
+        def add(function: Callable[P, Any]) -> KeyedFunction[P, Any]:
             if self._maker.has_started:
                 raise UserError(
                     f"cannot add {function.__name__}: the service {self.name} has already started. Decorate all "
                     "functions before the service starts."
                 )
-            made: keys.KeyedFunction[P, Any] = load_keys().KeyedFunction(self._calls, function, keyed, name, limits)
+            made: KeyedFunction[P, Any] = KeyedFunction(self._calls, function, keyed, name, limits)
             self._keys.functions.add(made.stored)
             self._maker.revise_keys()
             return made
@@ -568,10 +565,6 @@ class Service:
 
     # -- state ----------------------------------------------------------------------------------------
 
-    @cached_property
-    def _key_reads(self) -> keys.KeyReads:
-        return load_keys().KeyReads(self._reads)
-
     @overload
     async def state_of(self, key: str, *, hold: bool = True) -> dict[str, Any]: ...
     @overload
@@ -722,7 +715,7 @@ class Service:
         """
         return self._reads.changes(prefix, known)
 
-    def view(self, key: str, model: type[R], *, index: Sequence[str | Sequence[str]] = ()) -> keys.View[R]:
+    def view(self, key: str, model: type[R], *, index: Sequence[str | Sequence[str]] = ()) -> View[R]:
         """Declare filtered, sorted and paged lists of the keys that have one template.
 
         With state in the cell, each instance keeps a copy of these keys in memory, and `Service.connect` loads one at
@@ -1024,9 +1017,7 @@ class Service:
 
     async def request(self, scope: Scope, body: bytes, send: Send) -> None:
         """Serve a call of a keyed function from this process, on any event loop. It is given as an HTTP request."""
-        await self._calls.call(
-            partial(load_keys().new_call, scope["path"], [*scope["headers"]], body, chain_of(scope)), send
-        )
+        await self._calls.call(partial(new_call, scope["path"], [*scope["headers"]], body, chain_of(scope)), send)
 
 
 def all_services() -> list[Service]:

@@ -16,8 +16,8 @@ from pydantic import BaseModel
 from starlette.background import BackgroundTask
 
 import synod
-from framework.keys.state.pipeline_world import Shop, outcomes
-from framework.keys.transactions.transactions_apps import urls  # noqa: F401 -- a fixture
+from framework.service.keys.state.pipeline_world import Shop, outcomes
+from framework.service.keys.transactions.transactions_apps import urls  # noqa: F401 -- a fixture
 from framework.service.saving import raising_apps as apps
 from framework.service.saving.raising_apps import HIDDEN, Closed, Site
 from framework.service_kinds import WithTables, all_kinds, atomic_kinds, both_kinds

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 import synod
-from framework.keys.saving.simulated_world import CALM_CELL
+from framework.service.keys.saving.simulated_world import CALM_CELL
 from framework.service.shop_world import repeatable, until
 from framework.service.tasks.simulated_bank import _use_one_bucket_per_shard
 from synod.sim import run

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable
 
 import synod
-from framework.keys.saving.simulated_world import FAULTS_S, INSTANCES, START_S
+from framework.service.keys.saving.simulated_world import FAULTS_S, INSTANCES, START_S
 from framework.service.shop_world import disturb, until
 from framework.service.tasks.simulated_bank import ACCOUNTS, Bank, run_bank
 from synod.base import SECOND

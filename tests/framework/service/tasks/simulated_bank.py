@@ -23,7 +23,7 @@ from collections.abc import Callable
 import pytest
 
 import synod
-from framework.keys.saving.simulated_world import FAULTS_S, INSTANCES, SESSION_MS, _use_one_bucket
+from framework.service.keys.saving.simulated_world import FAULTS_S, INSTANCES, SESSION_MS, _use_one_bucket
 from framework.service.shop_world import SHARDS, until
 from framework.service.tasks.bank_audit import Transfer, violation_in
 from framework.state.simulated_service import repeatable_writes

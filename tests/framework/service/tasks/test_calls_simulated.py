@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from framework.keys.saving.simulated_world import CALM_CELL
+from framework.service.keys.saving.simulated_world import CALM_CELL
 from framework.service.tasks.bank_audit import Transfer, violation_in
 from framework.service.tasks.bank_scenarios import QUOTA, lost_reply, random_faults, small_quota
 from framework.service.tasks.simulated_bank import run_bank

@@ -21,7 +21,7 @@ from framework.state.state_stores import few_shards, needing, options, zookeeper
 from framework.tables.library_world import Library, Member, in_both, in_cell, library, rival
 from synod.base import BadVersion, NoAuth
 from synod.formats.state import EditOutcome, EditRequest, KeyEdit, digest_of
-from synod.framework.keys.transactions import Borrower
+from synod.framework.service.keys.transactions import Borrower
 from synod.framework.state.admin import EditTaker, _handoff, submit_edit
 from synod.framework.state.location import Locator
 from synod.wire import ACL, PERM_ADMIN, PERM_ALL, PERM_READ

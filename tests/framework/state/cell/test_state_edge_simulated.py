@@ -10,7 +10,7 @@ import pytest
 
 import synod
 from _waiting import wait_until
-from framework.keys.saving.simulated_world import _use_one_bucket
+from framework.service.keys.saving.simulated_world import _use_one_bucket
 from framework.state.simulated_service import repeatable_writes
 from synod.base import SECOND
 from synod.formats.state import POSTGRESQL, Layout, Location, WorkerRegistry

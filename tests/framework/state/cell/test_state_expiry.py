@@ -10,7 +10,7 @@ import synod
 from _cells import Replica
 from _peers import JVM, ZooKeeper
 from client.client_systems import PATIENCE_S, wait_until
-from framework.keys.transactions.transactions_world import bump, running
+from framework.service.keys.transactions.transactions_world import bump, running
 from framework.state.state_world import problem, serving, shop, shop_api
 from releases.processes import NEW, SYNOD, Site
 from synod.core.tree import _reaper

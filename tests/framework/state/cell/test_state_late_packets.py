@@ -13,13 +13,13 @@ import httpx2
 import pytest
 
 import synod
-from framework.keys.saving.simulated_world import CALM_CELL, SESSION_MS, _use_one_bucket
 from framework.service import shop_world
+from framework.service.keys.saving.simulated_world import CALM_CELL, SESSION_MS, _use_one_bucket
 from framework.state.simulated_service import Instances, repeatable_writes
 from framework.state.state_world import accept_generated_keys
 from synod.framework.http.peers import BODY_BYTES_MAX, PeerClient
-from synod.framework.keys.transactions import _attempt as _transaction
 from synod.framework.runs import GENERATED_KEY_PREFIX
+from synod.framework.service.keys.transactions import _attempt as _transaction
 from synod.framework.service.retries import StoredResponse
 from synod.framework.service.retries._lifetime import RETRY_S
 from synod.framework.state.cell._reaper import GRACE_S

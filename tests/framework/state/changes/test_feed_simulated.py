@@ -14,7 +14,7 @@ from functools import partial
 import pytest
 
 import synod
-from framework.keys.saving.simulated_world import SEQUENTIAL_CELL, _use_one_bucket
+from framework.service.keys.saving.simulated_world import SEQUENTIAL_CELL, _use_one_bucket
 from synod.formats.state import CELL, Layout, Location, StateValue
 from synod.framework.state.cell import CellStore
 from synod.framework.state.changes import Feed, _feed_marks, _key_tree

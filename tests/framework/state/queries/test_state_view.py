@@ -20,9 +20,9 @@ import synod
 from _peers import JVM, ZooKeeper
 from client.client_systems import PATIENCE_S, shared, unique_root, wait_until
 from framework.state.state_world import serving
-from synod.framework.keys import _view
 from synod.framework.service._internal import READY_PATH
 from synod.framework.service.instance import _first_load
+from synod.framework.service.keys import _view
 from synod.framework.state.cell import _quotas
 from synod.framework.state.queries import Query, ViewSpec, _view_sqlite, _view_tables
 from synod.framework.state.queries._cursors import cursor_of

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 import synod
-from framework.keys.saving.simulated_world import _use_one_bucket
+from framework.service.keys.saving.simulated_world import _use_one_bucket
 from framework.service.shop_world import FAULTY_CELL, until
 from framework.state.simulated_service import repeatable_writes
 from synod.framework.state.changes import _feed_marks

@@ -15,7 +15,7 @@ from synod.framework.state.location import StateOptions
 from synod.framework.state.queries import ViewSpec
 from synod.framework.tables import Catalog
 
-from ._older_modes import InstanceKeys
+from ._instance_keys import InstanceKeys
 from ._traffic import Traffic
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class InstanceSettings:
         key_table: its keys, which are checked against the stored state.
         task_key: `Functions.task_key`.
         deliver: runs a stored call through an instance.
-        keys: loads the older modes for an instance.
+        keys: creates the part of an instance that serves writes with a key.
         has_own_keys: whether a route or a keyed function has a key.
         version: of the application, for operators.
         traffic: counts the requests.

@@ -1,6 +1,6 @@
 """What a request with an idempotency key keeps for the keyed functions that it may await, also those of other services.
 
-Most requests await none. So `framework.keys` numbers the calls, and creates `RequestCalls.ids` at the first one.
+Most requests await none. So `framework.service.keys` numbers the calls, and creates `RequestCalls.ids` at the first one.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
     `_response`        holds the response back, and saves what `_decision` says
     `_table_attempt`   commits, rolls back, or restarts the handler
 
-`framework.keys` has another `Saver` and another `Attempt`, and shares the rest.
+`framework.service.keys` has another `Saver` and another `Attempt`, and shares the rest.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ A = TypeVar("A", bound=Attempt)
 
 
 class Saver(Protocol[A]):
-    """`TableSaver`, or the saver of `framework.keys`. Without an attempt, the handler is no transaction, and runs once."""
+    """`TableSaver`, or the saver of `framework.service.keys`. Without an attempt, the handler is no transaction, and runs once."""
 
     def new_attempt(self, write: Write) -> A:
         """Return the first attempt of a write. Always `close` it."""

@@ -1,4 +1,4 @@
-"""The extension point: what one attempt of a write is, whether it belongs to tables or to the older modes of `framework.keys`.
+"""The extension point: what one attempt of a write is, whether it belongs to tables or to `service.keys`.
 
 `_attempt` has the protocol. Both kinds of attempt keep their phase and their restarts in a `Progress`, and every request
 passes its saves through `state.saves.Saves`.
