@@ -1,15 +1,7 @@
 """The client of a cell, for asyncio and for threads. It also works with Apache ZooKeeper.
 
-`_cell` has the API, `Cell`, and `_connect` creates one. The folders are its layers, and each imports only those below it:
-
-    recipes       queues, barriers, counters and caches, published as `synod.recipes`
-    blocking      `BlockingCell` and the other twins for sync code
-    _cell         `Cell`, which puts the layers below together
-    locks limits  locks, elections and claims; rate limits
-    fences        which locks a write depends on
-    znodes        transactions, watches, retries and cleanup
-    connection    sockets, clocks, credentials and the lease
-    protocol      the session's state machine, without I/O
+`_cell` has the API, `Cell`, and `_connect` creates one. The folders are the client's layers, and each says what it is for.
+To follow a request, read `_cell`, `connection/_driver` and `protocol/_session`. To understand a lock, start with `locks`.
 
 Every export is public API, and is in the manual. Share a new helper with other packages through `_internal` instead.
 """
