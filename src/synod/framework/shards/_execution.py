@@ -83,10 +83,10 @@ class Execution:
         "_ending",
         "_is_over",
         "_key",
+        "_leave",
         "_ownership",
         "_run_s",
         "_task",
-        "_turn",
         "is_answered",
         "run",
         "what",
@@ -104,15 +104,17 @@ class Execution:
     ) -> None:
         idempotency_key, fingerprint, chain, sender = ids
         service = ownership.directory.service
+        self._leave: Callable[[], None] | None
         if isinstance(turn, KeyTurn):
             shard = turn.shard
             lease_left, fence = partial(shard.lease_left, shard.session_id), partial(shard.fence, turn, shard.token)
             run = Run(turn.key, shard.token, lease_left, idempotency_key, fingerprint, chain, service, fence)
-            run.turn = turn
+            run.turn, self._leave = turn, partial(turn.queue.leave, turn)
             if turn.busy == "share":
                 run.chain = chain  # no request waits for this one, so it may call its own key
         else:
             run = Run(turn.key, 0, lambda: math.inf, idempotency_key, fingerprint, chain, service)
+            self._leave = partial(turn.queue.leave, turn)
         run.execution, run.sender = self, sender
         turn.execution = self
         task = asyncio.current_task(loop)
@@ -123,7 +125,6 @@ class Execution:
         self.is_answered = False
         self.why = ""
         self._key = turn.key
-        self._turn: KeyTurn | KeylessTurn | None = turn
         self._ownership = ownership
         self._run_s = run_s
         self._caller = caller
@@ -147,9 +148,9 @@ class Execution:
         Returns:
             That error, or `RunCancelled` if it is this execution's own cancellation of the task.
         """
-        run, turn, task, ending = self.run, self._turn, self._task, self._ending
+        run, leave, task, ending = self.run, self._leave, self._task, self._ending
         assert run is not None
-        assert turn is not None
+        assert leave is not None
         assert task is not None
         self._is_over = True
         self._deadlines.discard(self._time_out, None)
@@ -157,8 +158,8 @@ class Execution:
         run.streams = None
         run.lose()  # what the request has started, such as a thread, may still be running
         if ending is None and not run.works:
-            self.run = self._turn = run.turn = run.execution = None
-            turn.queue.leave(turn)
+            self.run = self._leave = run.turn = run.execution = None
+            leave()
             return error
         if ending is not None:
             ending.stop()
@@ -175,16 +176,16 @@ class Execution:
         return error
 
     def _leave_after_threads(self) -> None:
-        run, turn = self.run, self._turn
+        run, leave = self.run, self._leave
         assert run is not None
-        assert turn is not None
+        assert leave is not None
         for work in tuple(run.works):
             call_after(work, self._leave_after_threads)
             return
         if self._ending is not None:
             self._ending.stop()
-        self.run = self._turn = self._ending = run.turn = run.execution = None
-        turn.queue.leave(turn)
+        self.run = self._leave = self._ending = run.turn = run.execution = None
+        leave()
 
     @property
     def cancelled(self) -> RunCancelled | None:
