@@ -15,46 +15,20 @@ from page_world import replica
 import synod
 from _cells import STEADY, RealCell
 from _cells import synod as typed
-from framework.state.state_databases import server, sql, url
+from framework.state.state_databases import server, url
+from server.page.page_calls import ERROR, call, leave_calls, path_of
 from synod.client import ACL, PERM_ALL, PERM_READ
-from synod.formats.state import CallFields, StoredCall
-from synod.framework.state.location import open_store, options_of
+from synod.formats.state import StoredCall
 from synod.framework.state.postgres import _call_report
 from synod.server.http import _call_actions
 from synod.server.page import AuthorizedView, _calls
-from synod.wire import Create
 
 HIDDEN = [ACL(PERM_ALL, "digest", "anna:" + "x" * 28), ACL(PERM_ALL - PERM_READ, "world", "anyone")]
-ERROR = 'ValueError: <img src=x> "card" declined'
-
-
-def call(number, due_in_s, error=""):
-    arguments = {"failures": 1, "error": "an argument", "token": "t0", "order": f"<b>{number}"}
-    fields = CallFields(f"charge/<b>{number}", arguments, 3 * bool(error), error)
-    return StoredCall(StoredCall.name_of(int(1000 * (time.time() + due_in_s)), f"{number:032x}"), fields.encoded())
 
 
 def sample():
     """A failing call, an overdue call, a call that has just become due, and a timer."""
     return [call(1, 600, ERROR), call(2, -300), call(3, 0), call(4, 3600)]
-
-
-def path_of(stored):
-    return f"/state/shop/calls/{stored.bucket}/{stored.name}"
-
-
-async def leave_calls(hosts, calls, state=True):
-    """Store calls, and stop as the last instance does."""
-    async with synod.connect(hosts) as cell:
-        await cell.ensure_path("/shards/shop")
-        store = await open_store(options_of(state, None), cell, "shop")
-        await store.prepare_calls()
-        if state is True:
-            await cell.multi([Create(path_of(stored), stored.value) for stored in calls])
-        else:
-            insert = "INSERT INTO synod_state_calls SELECT name, unnest(%s::text[]), unnest(%s) FROM synod_state_names"
-            sql(state, insert, *map(list, zip(*calls, strict=True)))
-        await store.close()
 
 
 def counts(document):

@@ -12,7 +12,7 @@ import pytest
 import synod
 from _cells import STEADY, RealCell
 from _cells import synod as typed
-from server.page.test_page_calls import ERROR, call, leave_calls
+from server.page.page_calls import ERROR, call, leave_calls
 from synod.formats.services import Instance, Table
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]

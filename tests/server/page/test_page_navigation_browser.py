@@ -9,8 +9,8 @@ import pytest
 
 import synod
 from _cells import STEADY, RealCell
-from server.page.test_page_calls import call, leave_calls
-from server.page.test_page_tables import members, running_club
+from server.page.page_calls import call, leave_calls
+from server.page.page_club import members, running_club
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]
 

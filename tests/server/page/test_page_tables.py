@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import json
 import logging
-import threading
 import time
-from decimal import Decimal
 from urllib.parse import urlencode
 
 import pytest
 from fastapi import FastAPI
 from page_world import replica
-from pydantic import BaseModel, Field
+from pydantic import BaseModel
 
 import synod
 from _cells import STEADY, RealCell
-from _waiting import PATIENCE_S
 from framework.state.state_databases import server, url  # noqa: F401 -- fixtures
+from server.page.page_club import club, members, running_club
 from server.page.page_states import stored
 from synod.client import ACL, PERM_ALL
 from synod.formats.state import Layout, Location, StateValue
@@ -29,31 +25,6 @@ from synod.tools.cli._page_edits import edit
 MARKUP = "<img src=x onerror=alert(1)>"
 LARGE, PRICE = 2**70 + 1, "12345678901234567890.10"
 HIDDEN = [ACL(PERM_ALL, "digest", "anna:" + "x" * 28)]
-
-
-class Member(BaseModel):
-    name: str
-    email: str
-    points: int = Field(0, ge=0)
-    credit: Decimal = Decimal("0.00")
-    note: str | None = Field(None, alias="<b>note</b>")
-
-
-class Item(BaseModel):
-    stock: int = 5
-
-
-def club(hosts):
-    api = FastAPI()
-    api.put("/items/{sku}")(lambda sku: None)
-    service = synod.Service("club", api, cell=hosts, key="/items/{sku}")
-    service.table("/members/{name}", Member, unique=["email"])
-    service.view("/items/{sku}", Item)
-    return service
-
-
-def members(count):
-    return {f"/members/m{n:02}": f'{{"email":"m{n}@example.com","points":{n}}}' for n in range(count)}
 
 
 async def page_of(running, root="/state/club", model=0, prefix="", after="", **filters):
@@ -212,27 +183,6 @@ async def test_a_change_is_checked_and_logged_without_its_values(tmp_path, caplo
         assert f"/members/m00 of {root} was changed by an operator: ticket 7" in caplog.text
         assert f"/other of {root} was deleted by an operator" in caplog.text
         assert "secret@" not in caplog.text
-
-
-@contextlib.contextmanager
-def running_club(hosts, states):
-    """Run the service in a thread, because Playwright has a loop in this one."""
-    started, stopped = threading.Event(), threading.Event()
-
-    async def run():
-        async with synod.connect(hosts) as cell, club(hosts):
-            await stored(cell, "club", states)
-            started.set()
-            await asyncio.to_thread(stopped.wait)
-
-    thread = threading.Thread(target=asyncio.run, args=(run(),))
-    thread.start()
-    try:
-        assert started.wait(PATIENCE_S)
-        yield
-    finally:
-        stopped.set()
-        thread.join()
 
 
 @pytest.mark.slow

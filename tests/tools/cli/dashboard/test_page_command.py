@@ -7,20 +7,18 @@ import contextlib
 import http.server
 import os
 import re
-import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import httpx2
 import pytest
+from dashboard_process import dashboard
 from starlette.responses import PlainTextResponse
 
 import synod
-from _cells import STEADY, RealCell, clean_environment
+from _cells import STEADY, RealCell
 from _cells import synod as command
-from _forks import started
 from _tls import TlsCell, user_files
 from _waiting import PATIENCE_S, wait_for
 from server.page.conftest import browser as browser
@@ -95,20 +93,6 @@ def test_an_action_whose_response_is_lost_is_not_repeated(tmp_path, monkeypatch)
     with RealCell(tmp_path, settings=STEADY) as cell:
         asyncio.run(use(Proxy(cell.hosts, PATIENCE_S)))
     assert sent == ["POST", "GET", "GET", "GET"]
-
-
-@contextlib.contextmanager
-def dashboard(*options, **environment):
-    """Run the command, and yield its URL."""
-    arguments = [sys.executable, "-m", "synod", "dashboard", *options]
-    process = started(arguments, env=clean_environment(**environment), stdout=subprocess.PIPE)
-    with process.stdout:
-        try:
-            yield re.search(r"http://\S+", process.stdout.readline().decode())[0]
-        finally:
-            process.terminate()
-            code = process.wait(PATIENCE_S)
-    assert code == 0
 
 
 class OperatedCell(TlsCell):

@@ -6,7 +6,7 @@ import contextlib
 import json
 
 import pytest
-from test_page_command import dashboard
+from dashboard_process import dashboard
 
 from _edge_sites import Headquarters
 from server.page.conftest import browser as browser
