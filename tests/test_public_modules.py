@@ -3,10 +3,13 @@
 import ast
 import importlib
 import inspect
+import subprocess
+import sys
 
 import pytest
 
 import synod.service
+from _waiting import PATIENCE_S
 
 
 def imports_for_type_checkers(module):
@@ -29,3 +32,29 @@ def test_synod_service_has_the_names_of_its_packages_and_no_others():
         assert set(importlib.import_module(f"synod.framework.{package}").__all__) <= set(synod.service.__all__)
     assert set(synod.service.__all__) <= set(dir(synod.service))
     assert not hasattr(synod.service, "Ownership")
+
+
+IMPORT_ONCE = """
+import collections, importlib, sys, synod.service
+
+begun, import_module = collections.Counter(), importlib.import_module
+
+def import_with_event(name, package=None):  # only the import statement raises this event
+    if name not in sys.modules:
+        sys.audit("import", name)
+    return import_module(name, package)
+
+importlib.import_module = import_with_event
+sys.addaudithook(lambda event, args: event == "import" and begun.update([args[0]]))
+getattr(synod.service, sys.argv[1])
+assert not (twice := [name for name, count in begun.items() if count > 1 and name.startswith("synod.")]), twice
+"""
+
+
+@pytest.mark.parametrize("name", ["DistributedSystem", "KeyedRequests", "Service", "Transport", "View"])
+def test_threads_can_use_names_of_synod_service_at_once(name):
+    """Python locks a module and then its package. If that package imports the module too, two threads can deadlock.
+
+    In one thread, that order shows as an import that begins twice.
+    """
+    subprocess.run([sys.executable, "-c", IMPORT_ONCE, name], check=True, timeout=PATIENCE_S)
