@@ -78,3 +78,17 @@ for kind in (futures.ProcessPoolExecutor, futures.InterpreterPoolExecutor):
     assert observed.pop() == (job, "x")
 """
     run(USERS, program)
+
+
+def test_a_new_user_restores_a_patch_that_a_mock_has_removed():
+    program = f"""
+from unittest import mock
+with mock.patch.object(futures.ThreadPoolExecutor, "submit"):
+    {USERS["lock"]}
+{USERS["transaction"]}
+with futures.ThreadPoolExecutor(1) as pool:
+    pool.submit(seen).result()  # the thread starts without values
+    set_all("x")
+    assert pool.submit(seen).result() == ("x", "x", "")
+"""
+    run([], program)

@@ -7,7 +7,7 @@
     `pass_to_executor_jobs`  transactions                             `ThreadPoolExecutor`
     `observe_executors`      the keys of runs, and the load of a pool `ThreadPoolExecutor` and `ProcessPoolExecutor`
 
-Each method is replaced once for the whole process, when it is first needed. The replacement reads what has been registered at each
+Each method is replaced for the whole process, when it is first needed. The replacement reads what has been registered at each
 call, so the order of the registrations does not matter. `run_in_executor` and `asyncio.to_thread` call `submit`.
 
 Only the registered variables are passed on, because those of a framework may stand for a connection of one thread. A job in another
@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
@@ -35,6 +35,7 @@ _POOL_METHODS: Final = ("apply_async", "map", "map_async", "starmap", "starmap_a
 _for_all_pools: Final[dict[ContextVar[Any], Callable[[], object]]] = {}
 _for_executors: Final[set[Callable[[], Values]]] = set()
 _observers: Final[set[Callable[[Executor, Future[Any]], None]]] = set()
+_patched_submit: Final[dict[type[Executor], object]] = {}
 
 
 def pass_to_pool_jobs(variable: ContextVar[T], of_caller: Callable[[], T]) -> None:
@@ -44,7 +45,7 @@ def pass_to_pool_jobs(variable: ContextVar[T], of_caller: Callable[[], T]) -> No
     this before each use of the variable.
     """
     _for_all_pools[variable] = of_caller
-    _patch_executor(ThreadPoolExecutor)
+    _patch_executor(ThreadPoolExecutor, user=variable)
     _patch_futures()
     if "multiprocessing" in sys.modules:
         _patch_multiprocessing()
@@ -53,20 +54,29 @@ def pass_to_pool_jobs(variable: ContextVar[T], of_caller: Callable[[], T]) -> No
 def pass_to_executor_jobs(of_caller: Callable[[], Values]) -> None:
     """From now on, run each job of a `ThreadPoolExecutor` with the values that `of_caller` returned to its submitter."""
     _for_executors.add(of_caller)
-    _patch_executor(ThreadPoolExecutor)
+    _patch_executor(ThreadPoolExecutor, user=of_caller)
 
 
 def observe_executors(observer: Callable[[Executor, Future[Any]], None]) -> None:
-    """From now on, call `observer` with the executor and the future of each job, in the context of its submitter."""
+    """From now on, call `observer` with the executor and the future of each job, in the context of its submitter.
+
+    It may be called more than once for a job.
+    """
     from concurrent.futures import ProcessPoolExecutor  # only here: it loads `multiprocessing`
 
     _observers.add(observer)
-    _patch_executor(ThreadPoolExecutor)
-    _patch_executor(ProcessPoolExecutor)
+    _patch_executor(ThreadPoolExecutor, user=observer)
+    _patch_executor(ProcessPoolExecutor, user=observer)
 
 
 @functools.cache
-def _patch_executor(kind: type[Executor]) -> None:
+def _patch_executor(kind: type[Executor], *, user: Hashable) -> None:  # noqa: ARG001 -- a key of the cache
+    """Check the patch once for each user, because other code may have restored the original, as `mock.patch` does at its end.
+
+    If another library has only wrapped the patch, a job passes two of them, which does no harm.
+    """
+    if kind.submit is _patched_submit.get(kind):
+        return
     submit: Callable[..., Future[Any]] = kind.submit
 
     @functools.wraps(submit)
@@ -81,6 +91,7 @@ def _patch_executor(kind: type[Executor]) -> None:
             observer(executor, future)
         return future
 
+    _patched_submit[kind] = patched
     kind.submit = patched  # type: ignore[method-assign, assignment]  # executors have no hook
 
 
