@@ -39,7 +39,7 @@ _HEADERS_WITHOUT_DATA: Final = (
     *(b"strict-transport-security", b"synod-", b"x-content-type-options", b"x-frame-options"),
     b"call-",  # synod's own, in the response of a keyed function
 )
-"""How the names of the headers begin that a constant response may have. Any other header, such as `Location`, may name a row that was not stored."""
+"""Prefixes of the headers that a constant response may have. Another header, such as `Location`, may name a row that was not stored."""
 
 _UNCOMMITTED: Final = (
     "the handler has reported success, but its synod.fenced block did not commit. Retry with the same Idempotency-Key."

@@ -352,9 +352,8 @@ class HeldSql:
         """Return whether a connection may begin the held transaction of its database."""
         if connection.vendor not in _VENDORS:
             return False
-        if (
-            running_loop() is not None
-        ):  # an event loop that waits for a lock would keep the lock's holder from committing
+        # An event loop that waits for a lock would keep the lock's holder from committing.
+        if running_loop() is not None:
             return False
         return self.is_open and _database_of(connection) not in self._held and self._may_restart()
 

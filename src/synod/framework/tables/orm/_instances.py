@@ -23,9 +23,8 @@ class Instances:
     """Snapshots of the model instances among some values, and of the related instances that they have loaded."""
 
     def __init__(self, values: Iterable[object]) -> None:
-        self._snapshots: dict[
-            int, tuple[str, Snapshot]
-        ] = {}  # the name of the table and the snapshot, by `id(instance)`
+        # The name of the table and the snapshot, by `id(instance)`.
+        self._snapshots: dict[int, tuple[str, Snapshot]] = {}
         django_models = sys.modules.get("django.db.models")
         if django_models is None:  # the program does not use Django's ORM
             return
