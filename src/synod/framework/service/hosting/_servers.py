@@ -1,7 +1,22 @@
-"""Recognizes the ASGI server that runs this process.
+"""Recognizes the ASGI server that runs this process, such as uvicorn or gunicorn.
+
+A service that names no cell needs two answers to choose where its data lives:
+
+    is_lasting_server   Is this a *lasting* server, whose data must survive a restart? A test, a script and a development
+                        server that reloads changed files are not. See `_server_cell`.
+    server_of_worker    Is this one of a server's worker processes, which must not each have their own data? See `_workers`.
 
 ASGI does not tell an application whether a server or a test client calls it. Servers take their options from flags, files,
-variables and code. So this module looks at the call stacks, which are the same for all of these.
+variables and code. So this module looks at the call stacks, which are the same for all of these: a server is running if a
+frame on a stack belongs to the server's package.
+
+uvicorn needs more care, because its frames also appear where it is not the application's server:
+
+    frames of              also appear when                               so they count
+    ---------------------  ---------------------------------------------  ---------------------------------------
+    uvicorn.protocols      an instance serves its internal port           only during an external request
+    uvicorn.middleware     an application wraps itself in a middleware    never
+    the rest of uvicorn    a script runs uvicorn in a task, as a mock     on a thread's stack, but not in a task
 """
 
 from __future__ import annotations
@@ -23,8 +38,9 @@ _SERVERS: Final = frozenset({"daphne", "granian", "gunicorn", "hypercorn", "uvic
 _TEST_RUNNERS: Final = frozenset({"_pytest", "unittest"})
 
 _UVICORN_PROTOCOLS: Final = "uvicorn.protocols."
+_UVICORN_MIDDLEWARE: Final = "uvicorn.middleware."
 
-_TRUE: Final = frozenset({"1", "on", "t", "true", "y", "yes"})
+_GRANIAN_TRUE: Final = frozenset({"1", "on", "t", "true", "y", "yes"})
 """The values that turn on a flag of Granian."""
 
 
@@ -33,29 +49,35 @@ def server_of_worker() -> str | None:
 
     Parallel test runners have workers too, but their workers are meant to be independent.
     """
-    packages = _packages_of(frame for frame, _ in traceback.walk_stack(None))
-    if "gunicorn" in packages:  # it always forks
+    packages = {_package_in_thread(frame) for frame, _ in traceback.walk_stack(None)}
+    if "gunicorn" in packages:  # it always forks its workers, and does not use `multiprocessing` for that
         return "gunicorn"
-    return None if multiprocessing.parent_process() is None else min(packages & _SERVERS, default=None)
+    if multiprocessing.parent_process() is None:
+        return None
+    return min(packages & _SERVERS, default=None)  # `min` makes the choice repeatable if there are several
 
 
 def is_lasting_server(*, in_request: bool) -> bool:
     """Return whether a server runs in this process, other than inside a test or for development with a reloader.
 
     Args:
-        in_request: whether the caller serves an external request. Only then do uvicorn's protocols show a server, because
-            the internal port of every instance uses them too.
+        in_request: whether the caller serves an external request.
     """
-    stacks = sys._current_frames().values()  # noqa: SLF001 -- documented, despite its name
-    frames = [frame for top in stacks for frame, _ in traceback.walk_stack(top)]
-    packages = _packages_of(frames)
-    if in_request:  # middleware may have moved the request from the server's task to one of its own
-        awaiting = [frame for task in asyncio.all_tasks() for frame in _awaiting_frames(task.get_coro())]
-        own = [frame for frame, _ in traceback.walk_stack(None)]
-        packages.update(map(_serving_package_of, awaiting + own))
-    if packages.isdisjoint(_SERVERS) or not packages.isdisjoint(_TEST_RUNNERS):
+    thread_frames: list[FrameType] = []
+    for innermost in sys._current_frames().values():  # noqa: SLF001 -- documented, despite its name
+        thread_frames += [frame for frame, _ in traceback.walk_stack(innermost)]
+    packages = {_package_in_thread(frame) for frame in thread_frames}
+
+    if in_request:
+        # The caller's own stack is not enough: middleware may have moved the request from the server's task to one of its own.
+        task_frames = [frame for frame, _ in traceback.walk_stack(None)]
+        for task in asyncio.all_tasks():
+            task_frames += _awaiting_frames(task.get_coro())
+        packages |= {_package_in_request(frame) for frame in task_frames}
+
+    if packages.isdisjoint(_SERVERS) or not packages.isdisjoint(_TEST_RUNNERS):  # no server, or one inside a test
         return False
-    return not _has_reloader(frames, packages)
+    return not _has_reloader(thread_frames, packages)
 
 
 def _awaiting_frames(coroutine: object) -> Iterator[FrameType]:
@@ -71,30 +93,35 @@ def _has_reloader(frames: Iterable[FrameType], packages: set[str]) -> bool:
         return True
     if "granian" in packages:  # it tells its workers nothing about a reloader
         parent = multiprocessing.parent_process()
-        is_watched = parent is not None and parent.pid is not None and is_watched_by(Path.cwd(), parent.pid)
-        return is_watched or os.environ.get("GRANIAN_RELOAD", "").strip().lower() in _TRUE
+        if parent is not None and parent.pid is not None and is_watched_by(Path.cwd(), parent.pid):
+            return True  # the parent process watches the working directory for changes
+        return os.environ.get("GRANIAN_RELOAD", "").strip().lower() in _GRANIAN_TRUE
     return any(map(_has_reloading_config, frames))
 
 
 def _has_reloading_config(frame: FrameType) -> bool:
     """Return whether this is a frame of uvicorn with `reload=True`, which `fastapi dev` also passes."""
-    return _package_of(frame) == "uvicorn" and getattr(frame.f_locals.get("config"), "reload", False) is True
+    if _package_in_thread(frame) != "uvicorn":
+        return False
+    config = frame.f_locals.get("config")
+    return getattr(config, "reload", False) is True
 
 
-def _packages_of(frames: Iterable[FrameType]) -> set[str]:
-    return set(map(_package_of, frames))
-
-
-def _package_of(frame: FrameType) -> str:
+def _package_in_thread(frame: FrameType) -> str:
+    """Return the package of a frame on a thread's stack, or "" if it does not count (see the table above)."""
     module = _module_of(frame)
-    return "" if module.startswith((_UVICORN_PROTOCOLS, "uvicorn.middleware.")) else module.partition(".")[0]
+    if module.startswith((_UVICORN_PROTOCOLS, _UVICORN_MIDDLEWARE)):
+        return ""
+    return module.partition(".")[0]
 
 
-def _serving_package_of(frame: FrameType) -> str:
-    """Return a frame's package. uvicorn counts only while it serves a request, because a script may run it as a mock."""
+def _package_in_request(frame: FrameType) -> str:
+    """Return the package of a frame in a task during an external request, or "" if it does not count (see the table above)."""
     module = _module_of(frame)
     package = module.partition(".")[0]
-    return "" if package == "uvicorn" and not module.startswith(_UVICORN_PROTOCOLS) else package
+    if package == "uvicorn" and not module.startswith(_UVICORN_PROTOCOLS):
+        return ""
+    return package
 
 
 def _module_of(frame: FrameType) -> str:
