@@ -1,4 +1,17 @@
-"""The arguments `handler` and `concurrency`, after their checks."""
+"""Checks the arguments `handler` and `concurrency` of a `DistributedSystem`, and turns them into `Handlers`.
+
+A process with a handler is a *worker*: it runs the requests that callers send. It has either a single function for all requests, or
+a function for each *operation*, which is a name that the caller chooses. A *slot* is the capacity to run one request at a time.
+
+    handler               concurrency           the worker's slots
+    --------------------  --------------------  ------------------------------------------------------------
+    None or "remote"                            none: this process is no worker
+    a function            an integer            that many
+    a dict of functions   an integer            that many, which all operations share
+    a dict of functions   a dict of integers    each operation has its own, so that it cannot delay the others
+
+`CONCURRENCY` is the default, both for a missing integer and for an operation that the dict of integers omits.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +28,7 @@ CONCURRENCY: Final = 8
 _NAME_CHARS_MAX: Final = 100
 
 HandlerChoice = Callable[[Any, Any], Any] | Mapping[str, Any] | Literal["remote"]
-"""The dict has functions. To mypy, a variable with functions of different signatures is not a dict of callables."""
+"""The type of `handler`. The dict's values are functions, but typed `Any`: mypy would reject functions with different signatures."""
 
 
 class Handlers(NamedTuple):
@@ -23,7 +36,7 @@ class Handlers(NamedTuple):
 
     Attributes:
         functions: by the names of their operations. A single function has the key None.
-        name: of a single function, without its module, which is `__main__` in some processes. It is empty for operations.
+        name: the name of a single function; empty for operations. It omits the module, which is `__main__` in only some processes.
         concurrency: the slots of the whole worker.
         own_slots: the slots of each operation; empty if all requests share the worker's slots.
     """
@@ -35,43 +48,54 @@ class Handlers(NamedTuple):
 
     @property
     def operations(self) -> dict[str, int]:
-        """How many handlers of each operation can run at once."""
-        return self.own_slots or {name: self.concurrency for name in self.functions if name is not None}
+        """How many handlers of each operation can run at once. It is empty for a single function."""
+        if self.own_slots:
+            return self.own_slots
+        return {name: self.concurrency for name in self.functions if name is not None}
 
 
 def handlers_of(handler: object, concurrency: object) -> Handlers | None:
     """Return what this process runs; None if it is no worker. Raise `UserError` if an argument is not valid."""
     if concurrency is not None and handler is None:
         raise UserError("concurrency limits a handler, so it needs the `handler` argument")
-    if isinstance(handler, Mapping) and handler and not callable(handler):
-        return _operations(handler, concurrency)
+    if isinstance(handler, Mapping) and handler and not callable(handler):  # an empty dict is refused below
+        return _handlers_of_operations(handler, concurrency)
     if isinstance(concurrency, Mapping):
         raise UserError("a dict as concurrency limits each operation, so `handler` must be a dict of functions too")
     slots = CONCURRENCY if concurrency is None else _checked_concurrency(concurrency)
     if callable(handler):
-        return Handlers({None: _checked_function(handler, "a handler")}, _name_of(handler), slots, {})
-    if handler not in (None, "remote"):
-        raise UserError(
-            f'handler must be a function, or "remote" in a process that only calls, or a dict with at least one '
-            f"function, got {handler!r}"
-        )
-    return None
+        function = _checked_function(handler, subject="a handler")
+        return Handlers(functions={None: function}, name=_name_of(function), concurrency=slots, own_slots={})
+    if handler in (None, "remote"):
+        return None
+    raise UserError(
+        f'handler must be a function, or "remote" in a process that only calls, or a dict with at least one '
+        f"function, got {handler!r}"
+    )
 
 
-def _operations(handler: Mapping[object, object], concurrency: object) -> Handlers:
-    named = {
-        _checked_name(name): _checked_function(function, f"the operation {name!r}")
-        for name, function in handler.items()
-    }
-    functions: dict[str | None, Callable[..., Any]] = dict(named.items())
+def _handlers_of_operations(handler: Mapping[object, object], concurrency: object) -> Handlers:
+    """Check the arguments if `handler` is a dict."""
+    functions: dict[str | None, Callable[..., Any]] = {}
+    for key, function in handler.items():
+        name = _checked_name(key)
+        functions[name] = _checked_function(function, subject=f"the operation {key!r}")
+
     limits = {} if concurrency is None else concurrency
     if not isinstance(limits, Mapping):
-        return Handlers(functions, "", _checked_concurrency(concurrency), {})
+        return Handlers(functions, name="", concurrency=_checked_concurrency(limits), own_slots={})
+    operations = [name for name in functions if name is not None]  # all of them; the test is for mypy
+    own_slots = _own_slots(operations, limits)
+    return Handlers(functions, name="", concurrency=sum(own_slots.values()), own_slots=own_slots)
+
+
+def _own_slots(operations: list[str], limits: Mapping[object, object]) -> dict[str, int]:
+    """Return the number of slots of each operation. `limits` is the dict that was passed as `concurrency`."""
     for name in limits:
-        if name not in named:
-            raise UserError(f"concurrency names the operation {name!r}, but `handler` has only: {', '.join(named)}")
-    own_slots = {name: _checked_concurrency(limits.get(name, CONCURRENCY)) for name in named}
-    return Handlers(functions, "", sum(own_slots.values()), own_slots)
+        if name not in operations:
+            known = ", ".join(operations)
+            raise UserError(f"concurrency names the operation {name!r}, but `handler` has only: {known}")
+    return {name: _checked_concurrency(limits.get(name, CONCURRENCY)) for name in operations}
 
 
 def _checked_concurrency(concurrency: object) -> int:
@@ -85,16 +109,18 @@ def _checked_name(name: object) -> str:
         raise UserError(
             f"the name of an operation must be a string of 1 to {_NAME_CHARS_MAX} printable characters, got {name!r:.200}"
         )
-    return str.__str__(name)  # the value of an enum's member
+    # Make it a plain string. For a member of an enum, `str(name)` may be the member's name instead of its value.
+    return str.__str__(name)
 
 
-def _checked_function(function: object, called: str) -> Callable[..., Any]:
+def _checked_function(function: object, *, subject: str) -> Callable[..., Any]:
+    """Return a function that accepts a request and a system. `subject` is what an error message calls it."""
     if not callable(function):
-        raise UserError(f"{called} must be a function, got {function!r:.200}")
+        raise UserError(f"{subject} must be a function, got {function!r:.200}")
     try:
         signature_of(function).bind("request", "system")
     except TypeError:
-        raise UserError(f"{called} takes two arguments, as in `def handler(request, system):`") from None
+        raise UserError(f"{subject} takes two arguments, as in `def handler(request, system):`") from None
     except ValueError:
         pass  # a built-in function may have no signature
     return function
