@@ -1,8 +1,14 @@
-"""Tells whether someone's access to the cell may have ended.
+"""Tells whether someone's access to the cell may have ended, so that the secrets which they could read can be replaced.
 
-Only operators can read the users. But every client may read the `Stat` of `/zookeeper/synod`, whatever its rights and its
-chroot. Its `mzxid` changes when a member is removed, and its `pzxid` when `synod user` takes access away. It has no watch for
-the `pzxid` that a limited user could set, so callers poll.
+The list of users would show that, but only operators can read it. So the signal is the `Stat` of the znode `/zookeeper/synod`, which
+every client may read, whatever its rights and its chroot. Two of its fields hold a *zxid*, the growing number of a transaction:
+
+    field    is the zxid of the last change of    which happens when
+    -------  -----------------------------------  ------------------------------------------------------------------
+    mzxid    the znode's data                     the cell's members change, as when an edge site is removed
+    pzxid    the znode's list of children         `synod user` takes access away: it creates and deletes a child
+
+A user with limited rights may not watch the children of that znode. So callers poll, as `http.serving._secret_renewal` does.
 """
 
 from __future__ import annotations
@@ -14,7 +20,7 @@ from ._cell import SYNOD_MARKER_PATH, Cell
 
 
 def has_logins(cell: Cell) -> bool:
-    """Return whether a client's cell can have users and edge sites, which both need TLS."""
+    """Return whether a client's cell can have users and edge sites, which both need TLS. Otherwise there is nothing to poll."""
     return cell._login.tls is not None  # noqa: SLF001 -- this package's own class
 
 
@@ -28,6 +34,6 @@ async def access_version(cell: Cell) -> int:
         stat: Stat = await cell.submit(
             Exists(SYNOD_MARKER_PATH), SYNOD_MARKER_PATH, take_stat, repeatable=True, in_chroot=False
         )
-    except NoNode:
+    except NoNode:  # only a synod cell has this znode
         return 0
-    return max(stat.mzxid, stat.pzxid)
+    return max(stat.mzxid, stat.pzxid)  # a new zxid exceeds all earlier ones, so a change of either raises this
