@@ -53,6 +53,22 @@ def test_an_operator_starts_and_pauses_a_job_and_sees_a_busy_key(browser, tmp_pa
         page.close()
 
 
+def test_each_request_without_a_key_has_a_row(browser, tmp_path):
+    request = {"key": "", "path": "/orders", "method": "POST", "since": 1.8e9, "age": 0.4, "running": 1, "waiting": 0}
+    znodes = {
+        "/shards/shop/instances/web1-7-0123abcd": {"address": "10.0.0.1:7200"},
+        "/callers/shop/i-web1-7-0123abcd": {"rate": 12.5, "keys": 3, "requests": [request] * 3},
+    }
+    with RealCell(tmp_path, settings=STEADY) as cell, synod.BlockingCell(cell.hosts) as client:
+        for path, value in znodes.items():
+            client.create(path, json.dumps(value).encode(), makepath=True)
+        page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/#services")
+        rows = page.locator(".row.request", has_text="/orders")
+        rows.first.wait_for()
+        assert rows.count() == 3
+        page.close()
+
+
 def test_an_instance_that_loads_its_tables_is_not_shown_as_draining(browser, tmp_path):
     """Both have weight 0."""
     znodes = {

@@ -223,7 +223,7 @@ const fill = (section, s) => {
     ([tag, text]) => h(tag, {}, text),
   ).children.length;
   part(".in-flight").hidden = !s.requests.length;
-  keep(part(".requests"), s.requests, (r) => r.process + r.key, request);
+  keep(part(".requests"), s.requests, (r) => s.requests.indexOf(r), request); // a write on tables has no key
   part(".more").hidden = s.busy_keys <= s.requests.length;
   part(".more").textContent = t("The oldest {0} of {1} keys in flight.", s.requests.length, s.busy_keys);
 };
