@@ -14,6 +14,8 @@ import synod
 from synod.framework.service.routes import _decorators
 from synod.framework.state.admin import StateAdmin
 
+ATOMIC = {"state": True, "atomic": True}
+
 
 @contextlib.asynccontextmanager
 async def served(service):
@@ -30,9 +32,10 @@ async def test_its_writes_run_and_each_route_is_reported_once(local_hosts, uniqu
     assert caplog.text.count("no key is declared for POST /items/{sku}") == 1
 
 
-@pytest.mark.parametrize("options", [{}, {"state": True}, {"state": True, "atomic": True}], ids=str)
+@pytest.mark.parametrize("options", [{}, {"state": True}, {**ATOMIC, "key": "/carts/{cart}"}], ids=str)
 async def test_state_without_a_key_is_refused_with_a_cure(local_hosts, unique, options):
     api = FastAPI()
+    api.post("/carts/{cart}")(lambda: None)
 
     @api.post("/items/{sku}")
     async def restock():
@@ -55,7 +58,10 @@ async def test_a_route_without_a_key_has_no_state_beside_tables_and_keys(local_h
             await http.post("/restock")
 
 
-async def test_a_fenced_block_without_a_key_is_refused(local_hosts, unique):
+@pytest.mark.parametrize(
+    ("has_table", "cure"), [(False, "give its route a key"), (True, "in a function with @app.task, or give the route")]
+)
+async def test_a_fenced_block_without_a_key_is_refused(local_hosts, unique, has_table, cure):
     api = FastAPI()
 
     @api.post("/items/{sku}")
@@ -63,9 +69,22 @@ async def test_a_fenced_block_without_a_key_is_refused(local_hosts, unique):
         with contextlib.closing(sqlite3.connect(":memory:")) as connection, synod.fenced(connection):
             pytest.fail("the block has run without a key")
 
-    async with served(synod.Service(unique, api, cell=local_hosts, fenced=True)) as http:
-        with pytest.raises(synod.UserError, match="Nothing was written"):
+    service = synod.Service(unique, api, cell=local_hosts, fenced=True)
+    if has_table:
+        service.table("/items/{sku}", make_dataclass("Item", [("sku", str)]))
+    async with served(service) as http:
+        with pytest.raises(synod.UserError, match=f"Nothing was written.*{cure}"):
             await http.post("/items/a")
+
+
+async def test_transactions_do_not_hide_that_there_is_no_key(local_hosts, unique):
+    """The fenced blocks of two writes to one item would run at the same time, and nothing would be logged."""
+    api = FastAPI()
+    api.post("/items/{sku}")(lambda: None)
+    with pytest.raises(synod.UserError, match="atomic=True, but neither a key nor a table"):
+        await synod.Service(unique, api, cell=local_hosts, **ATOMIC).start()
+    async with synod.Service(unique, api, key="/items/{sku}", cell=local_hosts, **ATOMIC):
+        pass
 
 
 async def test_a_release_that_has_lost_its_key_does_not_hide_the_state(local_hosts, unique):

@@ -242,7 +242,7 @@ class Run:
             )
         if self.saver is None:
             raise UserError(
-                f"this request cannot save the state of {self.key}. That needs a synod.Service with state=True, and a "
+                "this request cannot save. That needs a synod.Service with a table or with state=True, and a "
                 'write that has not ended and does not have busy="share".'
             )
         await self.saver()
@@ -328,8 +328,8 @@ class Run:
             self.cancel(self._released)
         self._lost = self._lost or self._released
 
-    def note_block(self) -> None:
-        """Count a block of `synod.fenced`, or raise `UserError` if this run may have none."""
+    def check_may_have_blocks(self) -> None:
+        """Raise `UserError` if this run cannot use `synod.fenced` at all."""
         if self.root is not None:
             raise UserError(
                 "a function that has joined a transaction cannot use synod.fenced, which commits separately. Nothing "
@@ -340,6 +340,9 @@ class Run:
                 "a transaction on tables has no fencing token, so it cannot use synod.fenced. Nothing was written. Write "
                 "to your database in a function with @app.task, or give the route a key, as with @synod.creates()."
             )
+
+    def note_block(self) -> None:
+        """Count a block of `synod.fenced`."""
         self.blocks += 1
 
     def note_written(self) -> None:

@@ -54,11 +54,16 @@ class ServiceState:
         self.options = (self.options or StateOptions(None, None))._replace(has_tables=True, narrowing=narrowing)
 
     def atomic_doubt(self, keys: ServiceKeys) -> str | None:
-        """Return why the service must pass `atomic`, or None if it need not.
+        """Return why the service must pass `atomic`, or must not. Return None if the option is right.
 
         Neither value can be the default. False keeps half of a failed transfer. True forbids a rolling deploy from False,
         and discards what a request saves on purpose before it fails, such as a count of failed logins.
         """
+        if self.is_atomic and not self.has_tables and keys.has_only_unprotected_writes():
+            return (  # each write would run like a creation, without a warning
+                "it has atomic=True, but neither a key nor a table, so its writes would not exclude each other. Pass "
+                "`key`, such as key='/items/{id}', or declare a table. If it needs neither, remove atomic=True."
+            )
         names = [function.name for function in keys.functions.keyed]
         has_data = self._is_state_given or any(table.template != SESSIONS_TEMPLATE for table in keys.table_keys)
         if self._is_atomic_given or not (names and has_data):

@@ -1,4 +1,4 @@
-"""A message names the route of a request on tables, and not its random key."""
+"""A message names the route of a request on tables, which has no key to show."""
 
 import asyncio
 from dataclasses import dataclass

@@ -233,15 +233,15 @@ def _current_state() -> KeyState:
             "`await app.state_of(key)`. In a test, call the Service itself, with the synod_cell fixture and an ASGI test "
             "client: Django's test client bypasses it."
         )
-    if saves.is_over:
-        raise UserError(
-            f"the request for {saves.key} has ended, so this task or thread has no state. To change the state later, "
-            "call a function with @app.writes(key=...). To read it, use `await app.state_of(key)`."
-        )
     if type(saves.state) is not KeyState or saves.state.is_keyless or is_creation_key(saves.key):
         raise UserError(
             "a route without a key or with @synod.creates() has no state, because no later request has its key. Give "
             "the route a key, as with key='/items/{id}'. Or change a resource by awaiting a function with "
             "@app.writes(key=...), or with a request to its own path."
+        )
+    if saves.is_over:
+        raise UserError(
+            f"the request for {saves.key} has ended, so this task or thread has no state. To change the state later, "
+            "call a function with @app.writes(key=...). To read it, use `await app.state_of(key)`."
         )
     return saves.state
