@@ -10,7 +10,7 @@ from typing import Literal
 
 import pytest
 from fastapi import FastAPI
-from pydantic import BaseModel, Field, field_validator
+from pydantic import BaseModel, Field, field_validator, model_validator
 from starlette.testclient import TestClient
 
 import synod
@@ -143,6 +143,27 @@ def test_a_converted_value_is_reported_and_a_boolean_is_no_number(synod_cell):
         assert stored() == before
         assert 'email was saved as "a@b", not as "A@b"' in set_to(before | {"email": "A@b"})
         assert not imported(before | {"scores": [True]}, "--overwrite").stderr
+
+
+def test_a_boolean_that_a_validator_replaces_is_reported_and_not_refused(synod_cell):
+    class Derived(Customer):
+        is_overdrawn: bool = False
+        reminders: int = 0
+
+        @field_validator("reminders", mode="before")
+        @classmethod
+        def expand(cls, reminders):
+            return 3 if reminders is True else reminders
+
+        @model_validator(mode="after")
+        def derive(self):
+            self.is_overdrawn = self.credit < 0
+            return self
+
+    with started(model=Derived):
+        set_to({"credit": "-5"})
+        assert "is_overdrawn was saved as false, not as true" in set_to(stored() | {"credit": "10"})
+        assert "reminders was saved as 3, not as true" in set_to(stored() | {"reminders": True})
 
 
 @pytest.mark.parametrize("record", [{"joined": "2026-01-01T00:00:00Z"}, {"email": "A@b", "credit": 5, "home": {}}])

@@ -99,7 +99,7 @@ def review_conversions(key: str, *, given: bytes, saved: bytes) -> list[str]:
     warnings = []
     for path, old, new in _conversions(decode(given), decode(saved), ()):
         name, old_text, new_text = _named(path), _shown(old), _shown(new)
-        if isinstance(old, bool) and isinstance(new, int | float):
+        if isinstance(old, bool) and old == new:  # taken for 1 or 0, and not replaced by a validator
             raise UserError(f"{key}: {name} is {old_text}, which would be saved as {new_text}. Write a number.")
         warnings.append(f"{key}: {name} was saved as {new_text}, not as {old_text}")
     return warnings
