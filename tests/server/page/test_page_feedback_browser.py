@@ -22,7 +22,7 @@ from synod.formats.state import Layout
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]
 
 SETTINGS = "/settings/bank"
-BALANCES = {"ann": 100, "bob": 1500, "slow": 100, "lost": 100, "resent": 100, "converted": 100}
+BALANCES = {"ann": 100, "bob": 1500, "slow": 100, "lost": 100, "resent": 100, "twice": 100, "converted": 100}
 
 
 class Account(BaseModel):
@@ -157,6 +157,16 @@ def test_a_record_that_holds_the_operators_value_counts_as_saved(bank, open_tab)
         assert balance_of(bank, "resent") == balance
 
 
+def test_a_rejected_change_is_not_called_saved_when_somebody_else_wrote_the_same_value(bank, open_tab):
+    """Two operators each take 10 from a balance of 100. The second must learn that only one change was applied."""
+    first, second = (edit_record(open_tab("#state"), "twice", balance=90) for _ in range(2))
+    first.get_by_role("button", name="Save").click()
+    first.wait_for(state="detached")
+    second.get_by_role("button", name="Save").click()
+    second.get_by_role("alert").get_by_text("The change was not applied.").wait_for()
+    assert "The record has changed since you opened it." in second.inner_text()
+
+
 def test_a_request_that_the_browser_repeats_is_not_called_rejected(bank, open_tab):
     """The repetition would conflict with the version that the first request has published."""
     page = open_tab("#settings")
@@ -218,9 +228,25 @@ def test_publishing_works_again_after_the_operator_has_seen_a_newer_version(bank
 
     validate.click()
     dialog.get_by_role("status").get_by_text('banner: "old" → "sale"').wait_for()
+    confirm.click()  # such as the second half of a double click
+    dialog.locator("[type=checkbox]:invalid:focus").wait_for()
+    assert published() == {"fee": 1, "banner": "sale"}
+    dialog.get_by_label("Apply my change anyway").check()
     confirm.click()
     dialog.wait_for(state="detached")
     assert published() == {"fee": 5, "banner": "old" if is_rollback else "sale"}
+
+
+def test_a_value_that_is_typed_during_a_validation_is_not_called_accepted(open_tab):
+    page, held = open_tab("#settings"), []
+    page.route("**/operator/settings", lambda route: held.append(route), times=1)
+    dialog = change_fee(page, "77")
+    with page.expect_request("**/operator/settings"):
+        dialog.get_by_role("button", name="Validate").click()
+    dialog.locator("[name=value]").fill("much")
+    held.pop().continue_()
+    assert dialog.locator("button.sure:enabled").inner_text() == "Validate"
+    assert "accepted" not in dialog.inner_text()
 
 
 def test_a_filter_finds_records_or_says_what_it_understands(open_tab):

@@ -11,14 +11,20 @@ const leadIn = (failed, isChange) => {
   return t("The change may have been applied. Check before you try again.");
 };
 
+/** A field that blocks the dialog until the operator agrees to write over somebody's newer change. */
+export const consent = () =>
+  h("label.check.small", {}, h("input", { type: "checkbox", required: true }), t("Apply my change anyway"));
+
 /** `attempt` first tries what is asked for, and returns what to say about it. */
 export const ask = (title, lines, verb, run, fields = [], attempt = null) => {
   const wrong = h("div.small.act", { role: "alert" }),
     said = h("ul.small", { role: "status" }),
     cancel = h("button", { type: "button", onclick: () => d.close() }, t("Cancel")),
     yes = h("button.sure", { value: "yes" });
-  let tried;
+  let tried,
+    round = 0; // a validation counts only if no field has changed since it began
   const startOver = () => {
+    round++;
     tried = !attempt;
     yes.textContent = tried ? t(verb) : t("Validate");
     said.replaceChildren();
@@ -35,7 +41,10 @@ export const ask = (title, lines, verb, run, fields = [], attempt = null) => {
     await view.refresh();
   };
   const validate = async (form) => {
-    said.replaceChildren(...(await attempt(form)).filter(Boolean).map((l) => h("li", {}, l)));
+    const started = round;
+    const results = await attempt(form);
+    if (round !== started) return;
+    said.replaceChildren(...results.filter(Boolean).map((l) => h("li", {}, l)));
     tried = true;
     yes.textContent = t(verb);
   };

@@ -1,6 +1,6 @@
 /* The dialog that edits or deletes one record. Its JSON stays text all the way, because JavaScript would round numbers. */
 import { OutcomeUnknown, fetched, operate } from "./api.js";
-import { ask } from "./dialog.js";
+import { ask, consent } from "./dialog.js";
 import { code, h } from "./dom.js";
 import { pretty } from "./format.js";
 import { t } from "./language.js";
@@ -26,7 +26,7 @@ const whatHappened = (record, mayBeOwn) => {
 const newerValue = (record, mayBeOwn) => [
   h("p.small.look", {}, whatHappened(record, mayBeOwn)),
   record ? h("pre", { tabindex: "0" }, textOf(record)) : "",
-  h("label.check.small", {}, h("input", { type: "checkbox", required: true }), t("Apply my change anyway")),
+  consent(),
 ];
 
 /** `done` gets what to tell the operator afterwards. */
@@ -48,7 +48,7 @@ export const editRecord = (path, record, isDeletion, done) => {
       const { found } = await fetched("state", "?" + new URLSearchParams({ path, key })).catch(() => ({}));
       const latest = found && (found.digest ?? ""); // null if it was deleted; no state has an empty digest
       if (latest !== undefined && latest !== seen) {
-        if (holds(found, state)) return succeed("");
+        if (mayBeOwn && holds(found, state)) return succeed("");
         seen = latest;
         newer.replaceChildren(...newerValue(found, mayBeOwn));
         newer.hidden = false;

@@ -1,6 +1,6 @@
 /* The Settings tab. */
 import { fetched, operate } from "./api.js";
-import { ask } from "./dialog.js";
+import { ask, consent } from "./dialog.js";
 import { code, h, keep, quoted } from "./dom.js";
 import { since } from "./format.js";
 import { t } from "./language.js";
@@ -58,7 +58,7 @@ const askToPublish = (s, title, effect, asked, fields) => {
     const latest = withNested(d.settings, d).find((other) => pathInCell(other) === path) ?? s;
     seen = latest.now.version;
     const newer = latest.history.filter((v) => v.version > s.now.version).reverse();
-    return [...newer.map(publishedMeanwhile), ...judged(latest, answer)];
+    return [...newer.map(publishedMeanwhile), ...judged(latest, answer), seen !== s.now.version && consent()];
   };
   ask(title, [effect], "Publish", (why, form) => operate("settings", { path, ...asked(form), seen, why }), fields, validate);
 };
