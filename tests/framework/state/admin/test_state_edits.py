@@ -210,7 +210,8 @@ async def test_a_record_passes_its_model_and_is_stored_in_the_form_of_the_model(
         return submit_edit(cell, "library", [KeyEdit(key, digest_of(b"{}"), text)], by="ann")
 
     async with library.app:
-        assert not (await create("/users/1", '{"email": "Ann@example.com"}')).warning
+        created = await create("/users/1", '{"email": "Ann@example.com"}')
+        assert created.warning == '/users/1: email was saved as "ann@example.com", not as "Ann@example.com"'
         assert await library.app.state_of("/users/1") == {"id": 1, "email": "ann@example.com"}
         for key, text, why in (
             ("/users/2", '{"email": "ANN@example.com"}', "email must be unique"),
