@@ -63,3 +63,10 @@ def test_a_refused_transaction_changes_no_time() -> None:
     world.write(sessions[1], multi(4, op_delete(paths[1]), op_check(b"/missing", -1)))
     world.write(sessions[1], multi(5, op_delete(b"/lock/0123456789")))
     assert world.tree.handovers.acquired_ms == before
+
+
+def test_a_waiter_keeps_its_place_when_its_deletion_is_refused() -> None:
+    world, sessions, paths = queued("WWW")
+    world.write(sessions[1], multi(4, op_delete(paths[1]), op_check(b"/missing", -1)))
+    world.write(sessions[0], delete(4, paths[0]))
+    assert world.tree.handovers.acquired_ms == {paths[1]: world.wall_ms}

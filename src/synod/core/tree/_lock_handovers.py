@@ -10,6 +10,7 @@ after the snapshot that it has started from. A holder without a time here is sho
 from __future__ import annotations
 
 from itertools import islice
+from operator import itemgetter
 from typing import Final
 
 from synod.base import LEASE_MARK, READ_LOCK_MARK
@@ -25,6 +26,8 @@ HOLDERS_MAX: Final = 100
 """Maximum number of children that are searched for the holders, because a lock may have very many readers."""
 
 _SHARED_MARKS: Final = (READ_LOCK_MARK.encode(), LEASE_MARK.encode())
+
+_NUMBER_OF: Final = itemgetter(slice(-NUMBER_BYTES, None))
 
 
 class Handovers:
@@ -51,9 +54,10 @@ class Handovers:
 
 
 def _holders(children: dict[bytes, None], nodes: dict[bytes, Znode]) -> list[bytes]:
-    """Return the first contender, or the shared ones before the first exclusive one. Children are in order of creation."""
+    """Return the first contender, or the shared ones before the first exclusive one."""
     readers: list[bytes] = []
-    for path in islice(children, HOLDERS_MAX):
+    # Children are only roughly in order of creation: a refused transaction or a snapshot can move one.
+    for path in sorted(islice(children, HOLDERS_MAX), key=_NUMBER_OF):
         if nodes[path].owner <= 0 or not _is_numbered(path):
             continue  # such as the directory of a nested lock
         if not _is_shared(path):
