@@ -12,6 +12,7 @@ import synod
 from _waiting import wait_until
 from synod.framework.service import _dispatcher
 from synod.framework.service.routes import Creates
+from synod.framework.shards import _keyless
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
@@ -128,3 +129,40 @@ async def test_a_retry_that_waits_too_long_may_have_been_applied(monkeypatch):
         assert (retry.status_code, retry.json()["applied"], shop.waiting()) == (423, "perhaps", 0)
         shop.gate.set()
         assert (await first).json() == 1
+
+
+async def test_the_retries_that_wait_take_limited_memory(monkeypatch):
+    limit(monkeypatch, wait_s=60.0)
+    monkeypatch.setattr(_keyless, "WAITING_MIN", 1)
+    monkeypatch.setattr(_keyless, "WAITING_BYTES_MAX", 250_000)
+    shop = Shop()
+    async with shop.served() as http:
+        attempts = [asyncio.create_task(http.post("/orders", headers=SAME, content=b"x" * 100_000)) for _ in range(6)]
+        await wait_until(lambda: shop.waiting() + sum(attempt.done() for attempt in attempts) == 5 and shop.keys)
+        shop.gate.set()
+        responses = await asyncio.gather(*attempts)
+    assert sorted(response.status_code for response in responses) == [200, 200, 200, 200, 423, 423]
+    assert {response.json()["applied"] for response in responses if response.status_code == 423} == {"perhaps"}
+
+
+@pytest.mark.parametrize("has_tables", [False, True])
+async def test_the_empty_key_of_the_root_path_is_a_key(has_tables):
+    api = FastAPI()
+    app = synod.Service("wiki", api, state=True, atomic=True)
+    if has_tables:
+        app.table("/orders/{id}", Order)
+
+    @api.put("/{page:path}")
+    @synod.writes()
+    async def edit():
+        state = synod.state()
+        state["edits"] = state.get("edits", 0) + 1
+        return state["edits"]
+
+    @api.post("/reports")
+    async def report():
+        return await app.state_of("/")
+
+    async with app, httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://wiki") as http:
+        assert [(await http.put("/")).json() for _ in range(2)] == [1, 2]
+        assert (await http.post("/reports")).json() == {"edits": 2}

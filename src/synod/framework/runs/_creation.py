@@ -29,5 +29,5 @@ def is_creation_key(key: str) -> bool:
 
 
 def is_resource_key(key: str) -> bool:
-    """Return whether the key of a run can have state. That of a creation cannot, and a transaction on tables may have none."""
+    """Return whether the key of a run tells users what it writes to. An empty key, or that of a creation, does not."""
     return bool(key) and not f"{key}/".startswith(f"{CREATION_KEY}/")

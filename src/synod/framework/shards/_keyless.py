@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
 from synod.framework.runs import shown_run
 
 from ._key_turn import Caller, CallerLeft, KeyBusy, fail_wait
-from ._queue import BusyKey, Holder
+from ._queue import ENTRY_BYTES, WAITING_BYTES_MAX, WAITING_MIN, BusyKey, Holder
 
 if TYPE_CHECKING:
     from ._execution import Execution
@@ -33,15 +33,17 @@ class KeylessTurn:
     Attributes:
         is_ready: whether it may start.
         execution: is set when it starts.
+        counted_bytes: how much of `WAITING_BYTES_MAX` it takes while it waits.
     """
 
-    __slots__ = ("_waked", "execution", "is_ready", "key", "queue", "since", "what")
+    __slots__ = ("_waked", "counted_bytes", "execution", "is_ready", "key", "queue", "since", "what")
 
     def __init__(self, queue: KeylessQueue, key: str, what: str) -> None:
         self.queue = queue
         self.key = key
         self.what = what
         self.since = time.time()
+        self.counted_bytes = 0
         self.execution: Execution | None = None
         self._waked: asyncio.Future[None] | None = None
         self.is_ready = queue.join(self)
@@ -56,9 +58,14 @@ class KeylessTurn:
         """Wait for the earlier attempts. If that fails, leave the queue.
 
         Raises:
-            KeyBusy: they did not end in time.
+            KeyBusy: they did not end in time, or too many wait. The limits are those of a key's queue.
             CallerLeft: the caller has disconnected.
         """
+        earlier = self.queue.attempts_of(self.key)[1:-1]  # those that wait
+        if len(earlier) >= WAITING_MIN:
+            self.counted_bytes = ENTRY_BYTES + caller.size()
+            if self.counted_bytes + sum(turn.counted_bytes for turn in earlier) > WAITING_BYTES_MAX:
+                raise self._give_up(f"because {len(earlier)} other attempts are already waiting")
         loop = asyncio.get_running_loop()
         self._waked = waked = loop.create_future()
         timer = loop.call_later(wait_s, fail_wait, waked, TimeoutError)
@@ -66,16 +73,20 @@ class KeylessTurn:
         try:
             await waked
         except TimeoutError:
-            first = self.queue.first_attempt(self.key)
-            self.queue.leave(self)
-            why = f"{shown_run(self.key, what=self.what)} could not start within {wait_s:g} s"
-            raise KeyBusy(why, Holder(first.what, first.since), is_repeat=True) from None
+            raise self._give_up(f"within {wait_s:g} s") from None
         except BaseException:
             self.queue.leave(self)
             raise
         finally:
             timer.cancel()
             caller.when_abandoned(None)
+
+    def _give_up(self, detail: str) -> KeyBusy:
+        """Leave the queue, and return the error for the caller."""
+        first = self.queue.attempts_of(self.key)[0]
+        self.queue.leave(self)
+        why = f"{shown_run(self.key, what=self.what)} could not start {detail}"
+        return KeyBusy(why, Holder(first.what, first.since), is_repeat=True)
 
 
 class KeylessQueue:
@@ -115,9 +126,9 @@ class KeylessQueue:
             if not (waiter := self._idle_waiters.pop()).done():
                 waiter.set_result(None)
 
-    def first_attempt(self, key: str) -> KeylessTurn:
-        """Return the attempt for which the others wait."""
-        return self._attempts[key][0]
+    def attempts_of(self, key: str) -> Sequence[KeylessTurn]:
+        """Return the attempt that runs, followed by those that wait for it."""
+        return self._attempts[key]
 
     @property
     def has_runs(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from synod.formats.state import RequestId, StoredCall
-from synod.framework.runs import Run, is_resource_key
+from synod.framework.runs import Run, is_creation_key
 from synod.framework.state.commit import Borrowed, Collision, Commit, Delivery, Loan, StoredEntry
 from synod.framework.state.models import WorkingCopy
 
@@ -70,7 +70,7 @@ class RequestTransactions:
         """Begin a write. Without a key and an `Idempotency-Key`, there is nothing to read."""
         if fixture_lifetimes.ended:
             await fixture_lifetimes.delete_ended(self._engine)
-        if is_resource_key(key):
+        if holder.token and not is_creation_key(key):  # an empty key may be that of the path `/`
             return self._checked(await self._located.load(key, holder, request))
         committer = self._context.committer
         if self._located.member is None:
@@ -84,7 +84,7 @@ class RequestTransactions:
             await fixture_lifetimes.delete_ended(self._engine)
         if (entry := await self._located.load_for_call(key, holder, call)) is None:
             return None
-        entry.versioned = entry.versioned if is_resource_key(key) else None
+        entry.versioned = None if is_creation_key(key) else entry.versioned
         return self._checked(entry)
 
     def _checked(self, entry: StoredEntry) -> RequestTransaction:

@@ -23,7 +23,7 @@ class KeyState:
         key: the key.
         loaded: its encoded state.
         is_write: whether the request holds the key, and can save.
-        is_keyless: whether the request has no key. An empty `key` does not tell, since `DistributedSystem` allows it.
+        is_keyless: whether the request has no key. An empty `key` does not tell: it is also the key of the path `/`.
 
     Attributes:
         copy: the dict and the models that the handler reads and changes.

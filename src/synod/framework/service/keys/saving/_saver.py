@@ -77,7 +77,7 @@ class KeyedSaver:
         stage = entry if isinstance(entry, Stage) else None
         timed = None if since is None else TimedEntry(attempt or entry, self._hint.now, since)
         target: Entry = timed or attempt or entry
-        state = KeyState(run.key, entry.state, is_write=True, is_keyless=not run.key)
+        state = KeyState(run.key, entry.state, is_write=True, is_keyless=not write.needs_owner)
         saves = Saves(
             run.key, record.with_reads(target) if record else target, attempt or stage or storage.outbox, state
         )

@@ -15,7 +15,7 @@ from typing import Any, Final, NoReturn
 
 from synod.base import NotApplied, UserError
 from synod.formats.state import StoredCall
-from synod.framework.runs import Run, is_resource_key, run_if_any
+from synod.framework.runs import Run, is_creation_key, run_if_any
 from synod.framework.service.keys.state import Stage
 from synod.framework.service.kinds import Write
 from synod.framework.service.routes import Keyed
@@ -118,7 +118,7 @@ class KeyedAttempt:
                 return Savepoint(self, self.run, {}, {})
             if root is None:
                 self._borrowing, self._call_counts = asyncio.Lock(), Counter[tuple[str, str]]()
-                root = self._root = Savepoint(self, self.run, {self._key: state}, {})
+                root = self._root = Savepoint(self, self.run, {} if state.is_keyless else {self._key: state}, {})
             return root
 
     async def borrow(self, key: str, keyed: Keyed) -> Loan:
@@ -130,7 +130,7 @@ class KeyedAttempt:
                 return keys.used[key]
             self.is_joined = True
             # The attempt fails even if this is caught, or `gather(return_exceptions=True)` would commit a part of a batch.
-            if len(keys.used) + is_resource_key(self._key) >= KEYS_MAX:
+            if len(keys.used) + self._has_own_state() >= KEYS_MAX:
                 self._is_over_limit = True
                 self.refuse(_too_many_keys())
             try:
@@ -147,6 +147,9 @@ class KeyedAttempt:
                 self.refuse(error)
             self.progress.check_open()
             return loan
+
+    def _has_own_state(self) -> bool:
+        return self._write.needs_owner and not is_creation_key(self._key)
 
     def _new_keys(self, known: dict[str, Keyed]) -> HeldKeys:
         return HeldKeys(self._borrower, self._key, self._write.chain, self._keyed.run_s, known)
@@ -216,7 +219,7 @@ class KeyedAttempt:
             self._release()
 
     def _restart_for_test(self) -> None:
-        uses_state = self.is_joined or self.must_commit or is_resource_key(self._key)
+        uses_state = self.is_joined or self.must_commit or self._has_own_state()
         if uses_state and self.progress.lacks_test_restart and self._may_restart:
             self._restart("test")
 
