@@ -32,7 +32,7 @@ CURRENT_RUN: Final[ContextVar[Run | None]] = ContextVar("synod_run", default=Non
 
 
 class Run:
-    """A keyed request in flight, and its hold on the key. Get it from `synod.current_run()`; do not create one.
+    """A write in flight, and its hold on its key if it has one. Get it from `synod.current_run()`; do not create one.
 
     Without `fenced=True`, an instance cancels its runs when its lease expires, one sixteenth of the session timeout
     before another instance can own their keys. Code that is waiting for a thread then gets `CancelledError` or
@@ -411,16 +411,16 @@ class _Current:
 
 
 def current_run() -> Run:
-    """Return the `Run` of the current keyed request, with its key and fencing token.
+    """Return the `Run` of the current write, which has a key or is a transaction on tables.
 
     This works in the handler, in its dependencies, and in the tasks and threads that inherit its context. In FastAPI,
     you can also use it as a dependency: `run: synod.Run = Depends(synod.current_run)`.
 
     Returns:
-        The current request's hold on its key.
+        The write's idempotency key, and its key and fencing token if it has a key.
 
     Raises:
-        UserError: The calling code is not part of a request that holds a key.
+        UserError: The calling code is not part of such a write.
     """
     run = CURRENT_RUN.get()
     if run is None:
