@@ -39,8 +39,8 @@ import collections, importlib, sys, synod.service
 
 begun, import_module = collections.Counter(), importlib.import_module
 
-def import_with_event(name, package=None):  # only the import statement raises this event
-    if name not in sys.modules:
+def import_with_event(name, package=None):  # before Python 3.15, only the import statement raises this event
+    if name not in sys.modules and sys.version_info < (3, 15):
         sys.audit("import", name)
     return import_module(name, package)
 
