@@ -41,11 +41,15 @@ begun, import_module = collections.Counter(), importlib.import_module
 
 def import_with_event(name, package=None):  # before Python 3.15, only the import statement raises this event
     if name not in sys.modules and sys.version_info < (3, 15):
-        sys.audit("import", name)
+        sys.audit("import", name, None)
     return import_module(name, package)
 
+def count_import(event, args):
+    if event == "import" and args[1] is None:  # a compiled module raises a second event, with its file
+        begun[args[0]] += 1
+
 importlib.import_module = import_with_event
-sys.addaudithook(lambda event, args: event == "import" and begun.update([args[0]]))
+sys.addaudithook(count_import)
 getattr(synod.service, sys.argv[1])
 assert not (twice := [name for name, count in begun.items() if count > 1 and name.startswith("synod.")]), twice
 """
