@@ -185,7 +185,10 @@ class Stage:
 
 
 def run_script(script: Callable[[Stage], Awaitable[None]], *, pipelined: bool) -> tuple[Outcome, Counter[str]]:
-    """Run a script on a cell without faults, with sessions that outlast it."""
+    """Run a script on a cell without faults, with sessions that outlast it.
+
+    A client drops a silent connection after a sixth of its session at the earliest. A stalled commit must time out before that.
+    """
 
     async def main(bank: AtomicBank) -> None:
         client, accounts = PeerClient(), {}
@@ -200,7 +203,7 @@ def run_script(script: Callable[[Stage], Awaitable[None]], *, pipelined: bool) -
         await stage.do("audit", stage.own + stage.lent + stage.third)
 
     return run_atomic_bank(
-        lambda bank: bank.world.process(main, bank), 0, CALM_CELL, faults_s=0.1, pipelined=pipelined, session_ms=40_000
+        lambda bank: bank.world.process(main, bank), 0, CALM_CELL, faults_s=0.1, pipelined=pipelined, session_ms=90_000
     )
 
 
