@@ -3,11 +3,34 @@
 import asyncio
 import contextlib
 import enum
+import gc
 import json
+import sys
 
 import synod
 from synod.framework.state.models import encode
 from synod.framework.state.saves import saves_of
+
+
+@contextlib.contextmanager
+def recording_calls():
+    """Yield a list that gets the file of each Python function that the block calls, and None for each builtin.
+
+    cProfile would also count other threads, and a garbage collection the finalizers of earlier tests.
+    """
+    files = []
+
+    def record(frame, event, _argument):
+        if event in ("call", "c_call"):
+            files.append(frame.f_code.co_filename if event == "call" else None)
+
+    gc.disable()
+    sys.setprofile(record)
+    try:
+        yield files
+    finally:
+        sys.setprofile(None)
+        gc.enable()
 
 
 class Key:

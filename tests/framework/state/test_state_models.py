@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import cProfile
 import sys
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
@@ -18,7 +17,7 @@ from pydantic import BaseModel, Field, SecretStr
 
 import synod
 from framework.state.state_world import problem, shop
-from framework.state.stored_models import Color, Key
+from framework.state.stored_models import Color, Key, recording_calls
 
 
 @dataclass(frozen=True)
@@ -338,10 +337,10 @@ class SaleModel(BaseModel):
 def test_a_list_of_plain_values_costs_no_call_for_each_item(model):
     def calls(count):
         key = Key(orders=list(range(count)))
-        with cProfile.Profile() as profile, key.request(model) as sale:
+        with recording_calls() as files, key.request(model) as sale:
             sale.orders.append(count)
         assert key.stored["orders"] == list(range(count + 1))
-        return sum(entry.callcount for entry in profile.getstats())
+        return len(files)
 
     short = calls(1)
     assert calls(5000) < short + 5000

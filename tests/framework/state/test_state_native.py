@@ -1,7 +1,6 @@
 """The fast path of typed state stores and rejects what the general path does."""
 
 import copy
-import cProfile
 import enum
 from collections import Counter
 from datetime import UTC, date, datetime, timedelta, timezone
@@ -17,7 +16,7 @@ from hypothesis import strategies as st
 from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, SecretStr, create_model
 
 import synod
-from framework.state.stored_models import Color, Key
+from framework.state.stored_models import Color, Key, recording_calls
 from synod.framework.state.models._native_view import NativeView
 
 NOON = datetime(2030, 1, 2, 12, tzinfo=UTC)
@@ -168,10 +167,10 @@ def test_an_ordinary_model_is_not_converted_in_python():
         key = Key()
         with key.request(model) as listing:
             listing.entries = {UUID(int=number): Entry() for number in range(count)}
-        with cProfile.Profile() as profile, key.request():
+        with recording_calls() as files, key.request():
             synod.state(model).entries[UUID(int=count)] = Entry()
         assert len(key.stored["entries"]) == count + 1
         package = synod.__path__[0]
-        return sum(entry.callcount for entry in profile.getstats() if package in str(entry.code))
+        return sum(package in file for file in files if file)
 
     assert 0 < calls(100) < calls(1) + 500
