@@ -27,6 +27,7 @@ from synod.base import read_json
 from synod.client import ACL, PERM_ALL, PERM_READ, Unavailable
 from synod.core.replica import digest_identity
 from synod.core.tree._acl import OPEN_ACL
+from synod.core.tree._lock_handovers import Handovers
 from synod.server.page import AuthorizedView
 from synod.server.page._jobs import jobs
 from synod.server.page._lock_queues import Contender, Queue
@@ -285,7 +286,9 @@ async def test_a_circle_ends_when_one_client_stops_waiting():
         b"/b": Queue(b"/b", [contender("b", 2, 0), contender("b", 1, 1)]),
     }
     paths = (b"/", *queues, *(one.path for queue in queues.values() for one in queue.contenders))
-    view = AuthorizedView(SimpleNamespace(nodes={path: _znode(b"") for path in paths}, sessions={}), [], {}, 0)
+    view = AuthorizedView(
+        SimpleNamespace(nodes={path: _znode(b"") for path in paths}, sessions={}, handovers=Handovers()), [], {}, 0
+    )
     scan = LockScan(queues, 100_000)
     await scan.analyze(TimeSlice())
     visible = await scan.visible(view)
@@ -306,7 +309,7 @@ async def _seen(sessions: dict[str, tuple[int, ...]]):
     nodes = {b"/".join(path.split(b"/")[:depth]) or b"/": _znode(b"") for path in paths for depth in range(1, 7)}
     status = {"readable": True, "read_only": False, "dangers": [], "damage": [], "peers": []}
     view, scan = (
-        AuthorizedView(SimpleNamespace(nodes=nodes, sessions={}), [], status, 100_000),
+        AuthorizedView(SimpleNamespace(nodes=nodes, sessions={}, handovers=Handovers()), [], status, 100_000),
         LockScan(queues, 100_000),
     )
     await scan.analyze(TimeSlice())
