@@ -145,24 +145,49 @@ async def test_the_retries_that_wait_take_limited_memory(monkeypatch):
     assert {response.json()["applied"] for response in responses if response.status_code == 423} == {"perhaps"}
 
 
-@pytest.mark.parametrize("has_tables", [False, True])
-async def test_the_empty_key_of_the_root_path_is_a_key(has_tables):
+@contextlib.asynccontextmanager
+async def wiki(*, has_tables=True, atomic=None):
+    """Serve pages whose keys are their paths. The key of `/` is empty, like that of a request that has none."""
     api = FastAPI()
-    app = synod.Service("wiki", api, state=True, atomic=True)
+    app = synod.Service("wiki", api, state=True, atomic=atomic)
     if has_tables:
         app.table("/orders/{id}", Order)
 
+    async def status_of(method, path):
+        async with httpx.AsyncClient(transport=synod.Transport(app.cell)) as http:
+            return (await http.request(method, f"http://wiki{path}")).status_code
+
     @api.put("/{page:path}")
     @synod.writes()
-    async def edit():
+    async def edit(then: str = ""):
         state = synod.state()
         state["edits"] = state.get("edits", 0) + 1
-        return state["edits"]
+        return await status_of(*then.split()) if then else state["edits"]
 
     @api.post("/reports")
-    async def report():
-        return await app.state_of("/")
+    async def report(then: str = ""):
+        return await status_of(*then.split()) if then else await app.state_of("/")
 
     async with app, httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://wiki") as http:
+        yield http
+
+
+@pytest.mark.parametrize(("has_tables", "atomic"), [(False, True), (True, True), (True, None)])
+async def test_the_empty_key_of_the_root_path_is_a_key(has_tables, atomic):
+    async with wiki(has_tables=has_tables, atomic=atomic) as http:
         assert [(await http.put("/")).json() for _ in range(2)] == [1, 2]
         assert (await http.post("/reports")).json() == {"edits": 2}
+
+
+@pytest.mark.parametrize(
+    ("first", "then", "status"),
+    [
+        ("PUT /", "PUT /", 409),
+        ("PUT /", "POST /reports", 200),
+        ("POST /reports", "PUT /", 200),
+        ("POST /reports", "POST /reports", 200),
+    ],
+)
+async def test_only_the_holder_of_the_root_path_would_wait_for_itself(first, then, status):
+    async with wiki() as http:
+        assert (await http.request(*first.split(), params={"then": then})).json() == status

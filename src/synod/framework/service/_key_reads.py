@@ -38,7 +38,8 @@ class KeyReads:
         await self._reads.confirm_own_key(canonical.__eq__)
         savepoint = current_savepoint(self.name) if hold else None
         joined = None if savepoint is None else await on_loop(savepoint.attempt.loop, savepoint.read(canonical))
-        if joined is None and hold and (own := state_of_write(self.name)) is not None and own.key == canonical:
+        own = state_of_write(self.name) if joined is None and hold else None
+        if own is not None and not own.is_keyless and own.key == canonical:
             joined = own.copy.encoded()
         encoded = await on_loop(loop, store.read(canonical)) if joined is None else joined
         state: dict[str, Any] = json.loads(encoded)

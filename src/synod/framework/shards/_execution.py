@@ -115,6 +115,8 @@ class Execution:
         else:
             run = Run(turn.key, 0, lambda: math.inf, idempotency_key, fingerprint, chain, service)
             self._leave = partial(turn.queue.leave, turn)
+            if not turn.key:
+                run.chain = chain  # an entry would claim the key of the path `/`, which is empty
         run.execution, run.sender = self, sender
         turn.execution = self
         task = asyncio.current_task(loop)

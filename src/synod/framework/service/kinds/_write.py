@@ -77,7 +77,7 @@ class Write:
     chain: tuple[str, ...] = ()
     """The keys that the write's callers hold."""
     needs_owner = True
-    """False for a transaction on tables, which runs where it arrives. Its key is empty, or names its stored response."""
+    """False for a write that runs where it arrives, as on tables. Its key is empty, or names its stored response."""
     ids: RunIds = NO_IDS
     """Known once the body has been read."""
 
@@ -131,3 +131,8 @@ class Write:
             self.is_local = True
         else:
             self.scope, self.method, self.query = scope, scope["method"], scope.get("query_string", b"")
+
+    @property
+    def has_key(self) -> bool:
+        """Whether other writes can wait for this one. An empty `key` does not tell: it is also that of the path `/`."""
+        return self.needs_owner or bool(self.key)

@@ -75,7 +75,7 @@ def request_id(idempotency_key: str, write: Write, session_timeout_s: float, *, 
 
 def _attempt_s(write: Write) -> int:
     """Return how long one attempt may wait and run. synod does not retry a write without a key."""
-    if not write.key:
+    if not write.has_key:
         return 0
     keyed = write.keyed
     extension_s = EXTENSION_S if type(keyed.wait_s) is DefaultWait else 0.0

@@ -25,7 +25,7 @@ from typing import Final
 
 from synod.formats.services import Instance, shard_of
 from synod.framework.http.asgi import LEFT, UPLOAD_S, Problem, Send
-from synod.framework.runs import AUTOMATIC_KEY_PREFIX, CURRENT_RUN, Run, is_creation_key
+from synod.framework.runs import AUTOMATIC_KEY_PREFIX, CURRENT_RUN, Run, is_creation_key, is_resource_key
 from synod.framework.service.hosting import FirstIterationHook, close_streams, contain_exits, install_generator_hook
 from synod.framework.service.instance import AutomaticKey, LocalInstance
 from synod.framework.service.kinds import PATIENCE_S, Handler, Write
@@ -83,8 +83,8 @@ class Steps:
         """
         write, upload = self._write, self._write.upload
         chain = write.chain
-        if chain and write.key and self._instance.service + write.key in chain and write.keyed.busy != "share":
-            raise _waits_for_itself(f"of {write.method} {write.path}" if is_creation_key(write.key) else write.key)
+        if chain and write.has_key and self._instance.service + write.key in chain and write.keyed.busy != "share":
+            raise _waits_for_itself(write.key if is_resource_key(write.key) else f"of {write.method} {write.path}")
         await upload.read(UPLOAD_S, write.app, write.scope, write.max_body_bytes)
         if chain or write.is_local or b"idempotency-key" in upload.headers:
             write.ids = ids_of(write)

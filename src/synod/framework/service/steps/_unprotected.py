@@ -53,7 +53,9 @@ async def run_without_key(app: App, scope: Scope, receive: Receive, send: Send) 
         if "synod" in scope:
             await app(scope, receive, send)
         elif scope["type"] == "http" and (key := idempotency_key_of(scope["headers"])) and writes_by_method(scope):
-            calls = RequestCalls(key, Write("request", scope["path"], scope["headers"], Upload(receive), scope), None)
+            write = Write("request", scope["path"], scope["headers"], Upload(receive), scope)
+            write.needs_owner = False
+            calls = RequestCalls(key, write, None)
             await calls.serve(partial(app, scope, calls.hashing(receive)), send)
         else:
             before = CURRENT_CALLS.set(None)

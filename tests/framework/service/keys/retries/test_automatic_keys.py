@@ -68,15 +68,15 @@ async def test_no_key_is_added_if_a_retry_would_surprise_the_owner_or_replace_a_
 class Sender:
     """An instance that forwards writes, with a clock that only the test advances."""
 
-    def __init__(self, instances=1):
-        self.now, self.instances = 0.0, instances
+    def __init__(self, instances=1, key="/k/a"):
+        self.now, self.instances, self.key = 0.0, instances, key
         self.keys = AutomaticKeys("bank", 4.0, lambda: self.now)
 
     def fill(self, body_bytes, is_resent=False):
         """Forward writes until one gets no key, and return how many have got one."""
         for count in range(10_000):
-            write = Write("request", "/k/a", [], None)
-            write.key, write.is_resent = "/k/a", is_resent
+            write = Write("request", self.key or "/", [], None)
+            write.key, write.is_resent = self.key, is_resent
             key = self.keys.take(write, lambda _: None, self.instances)
             if key is None:
                 return count
@@ -93,9 +93,10 @@ def test_the_records_of_all_instances_stay_within_their_bound(monkeypatch, insta
 
 
 @pytest.mark.parametrize(("is_resent", "kept_s"), [(False, 154), (True, 600)], ids=["sent once", "resent"])
-def test_space_returns_when_the_records_expire(monkeypatch, is_resent, kept_s):
+@pytest.mark.parametrize("key", ["/k/a", ""], ids=["a key", "the root path"])
+def test_space_returns_when_the_records_expire(monkeypatch, key, is_resent, kept_s):
     monkeypatch.setattr(_automatic_keys, "AUTOMATIC_BYTES_MAX", BYTES_MAX)
-    sender = Sender()
+    sender = Sender(key=key)
     count = sender.fill(100, is_resent)
     sender.now = kept_s - 1
     assert sender.fill(100) == 0
