@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from types import TracebackType
 from typing import Final, Self
 
-from ._load import RECEIVE_BYTES, call
-from ._zookeeper import CLOSE, PING, greeting
+from ._load import NUDGE_S, RECEIVE_BYTES, call
+from ._zookeeper import CLOSE, PING, greeting, nudge
 
 AT_ONCE: Final = 90
 """Connections that are opened at the same time.
@@ -37,6 +37,7 @@ class Sessions:
     def __init__(self, ports: Sequence[int], count: int, timeout_ms: int, tls: ssl.SSLContext | None = None) -> None:
         self.sockets: list[socket.socket] = []
         self.timeout_ms = timeout_ms
+        self._ports, self._tls = ports, tls
         self._pinged = 0
         self._poll = select.epoll()
         for first in range(0, count, AT_ONCE):
@@ -65,12 +66,20 @@ class Sessions:
             for sock in some:
                 sock.sendall(CLOSE_FRAME)
             for sock in some:
-                sock.settimeout(5.0)
-                while sock.recv(RECEIVE_BYTES):
+                while self._receive(sock):
                     pass
         for sock in self.sockets:
             sock.close()
         self._poll.close()
+
+    def _receive(self, sock: socket.socket) -> bytes:
+        """Wait for what the server sends next. If that takes long, the server may have forgotten the request."""
+        poll = select.poll()
+        poll.register(sock.fileno(), select.POLLIN)
+        if not poll.poll(1_000 * NUDGE_S):
+            for port in self._ports:
+                nudge(port, self._tls)
+        return sock.recv(RECEIVE_BYTES)
 
     def idle(self, seconds: float) -> None:
         """Ping as idle clients do: three times in a session timeout, spread over time."""
