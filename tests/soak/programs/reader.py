@@ -16,10 +16,13 @@ BATCH = 100
 
 
 class Reader:
-    """A system whose cache has room for fewer than `overflow` keys of `key_length`."""
+    """A system whose cache has room for fewer than `overflow` keys of `key_length`.
 
-    def __init__(self, system, cell, *, key_length, overflow):
-        self.system, self._key_length, self._overflow = system, key_length, overflow
+    A cache takes in only 1 MiB of a burst. `burst` keys must fit into that, or it would fill over many rounds.
+    """
+
+    def __init__(self, system, cell, *, key_length, overflow, burst):
+        self.system, self._key_length, self._overflow, self._burst = system, key_length, overflow, burst
         self._is_full = False
         cell.add_listener(self._on_state)
 
@@ -33,8 +36,9 @@ class Reader:
     async def evict(self):
         """Replace a tenth of the cache by absent keys, or all of it if it was not full."""
         count, self._is_full = self._overflow // 10 if self._is_full else self._overflow, True
-        for _ in range(count // BATCH):
-            await self.expect({f"absent/{uuid.uuid4().hex}".ljust(self._key_length, "x"): None for _ in range(BATCH)})
+        for _ in range(count // self._burst):
+            keys = [f"absent/{uuid.uuid4().hex}".ljust(self._key_length, "x") for _ in range(self._burst)]
+            await self.expect(dict.fromkeys(keys))
 
 
 async def change_cached_keys(reader, other):
@@ -85,8 +89,8 @@ async def main(hosts):
             system = synod.AsyncDistributedSystem(["a", "b", "c"], cell, namespace="reader")
             return Reader(await stack.enter_async_context(system), cell, **sizes)
 
-        reader = await open_reader(key_length=0, overflow=12_000)
-        other = await open_reader(key_length=4_000, overflow=2_000)
+        reader = await open_reader(key_length=0, overflow=12_000, burst=100)
+        other = await open_reader(key_length=4_000, overflow=2_000, burst=25)
         await reader.system.write("lasting/key", 1)
         lasting = reader.system.watch(prefix="lasting/")  # keeps the connection of the brief watches open
         await anext(lasting)
