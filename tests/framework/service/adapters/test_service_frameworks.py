@@ -538,6 +538,25 @@ async def test_each_path_that_litestar_serves_has_its_key(local_hosts, unique, u
 # -- Django ---------------------------------------------------------------------------------------------
 
 
+class HandlerWithViewTask(ASGIHandler):
+    """Like Django 5, runs the view in a task that only a disconnect ends. Django 6.1 runs it in the request's own task."""
+
+    async def handle(self, scope, receive, send):
+        async def respond(request):
+            await self.send_response(await self.run_get_response(request), send)
+
+        with await self.read_body(receive) as body:
+            request, _ = self.create_request(scope, body)
+            tasks = [asyncio.create_task(receive()), asyncio.create_task(respond(request))]
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+
+each_handler = pytest.mark.parametrize("handler", [ASGIHandler, HandlerWithViewTask])
+
+
 @pytest.fixture
 def django_app():
     """Make Django's ASGI application from views, all at /items/ID."""
@@ -547,11 +566,11 @@ def django_app():
 
     with contextlib.ExitStack() as stack:
 
-        def make(view: Callable[..., Any]) -> ASGIHandler:
+        def make(view: Callable[..., Any], handler: type[ASGIHandler] = ASGIHandler) -> ASGIHandler:
             urls = ModuleType("urls")
             urls.urlpatterns = [path("items/<sku>", view)]
             stack.enter_context(override_settings(ROOT_URLCONF=urls, ALLOWED_HOSTS=["*"]))
-            return ASGIHandler()
+            return handler()
 
         yield make
 
@@ -584,8 +603,9 @@ async def test_plain_views_of_django_keep_their_key_until_they_end(local_hosts, 
 
 # Django leaves the file open in which it gathers the request's body, if the run is cancelled in the meantime.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-async def test_a_view_of_django_ends_when_its_run_is_cancelled(local_hosts, unique, django_app):
-    """Django runs it in a task of its own, and would leave it running beside the next run."""
+@each_handler
+async def test_a_view_of_django_ends_when_its_run_is_cancelled(local_hosts, unique, django_app, handler):
+    """A view in a task of its own would keep running beside the next run."""
     running = []
 
     async def view(_request: HttpRequest, sku: str) -> JsonResponse:
@@ -596,7 +616,7 @@ async def test_a_view_of_django_ends_when_its_run_is_cancelled(local_hosts, uniq
             running.append("end")
 
     keys = {"/items/{sku}": synod.Keyed(run_s=0.05)}
-    async with served(synod.Service(unique, django_app(view), keys=keys, cell=local_hosts)) as http:
+    async with served(synod.Service(unique, django_app(view, handler), keys=keys, cell=local_hosts)) as http:
         answers = await asyncio.gather(*(http.post("/items/1") for _ in range(3)))
     assert [answer.status_code for answer in answers] == [504] * 3
     assert running, "a busy machine may cancel a run before its view begins, but not all of them"
@@ -605,7 +625,10 @@ async def test_a_view_of_django_ends_when_its_run_is_cancelled(local_hosts, uniq
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # the same file
 @pytest.mark.parametrize("is_lost", [False, True])
-async def test_a_view_of_django_does_not_begin_after_its_run_was_cancelled(local_hosts, unique, django_app, is_lost):
+@each_handler
+async def test_a_view_of_django_does_not_begin_after_its_run_was_cancelled(
+    local_hosts, unique, django_app, handler, is_lost
+):
     """Django has created the view's task, but does not listen for a disconnect yet."""
     running = []
 
@@ -622,7 +645,7 @@ async def test_a_view_of_django_does_not_begin_after_its_run_was_cancelled(local
         asyncio.get_running_loop().call_soon(lambda: turn.cancel("the test says so", is_lost=is_lost))
         return ASGIHandler.create_request(app, *arguments)
 
-    app = django_app(view)
+    app = django_app(view, handler)
     app.create_request = create_request
     async with served(synod.Service(unique, app, key="/items/{sku}", cell=local_hosts)) as http:
         assert "the test says so" in (await http.post("/items/1")).text
