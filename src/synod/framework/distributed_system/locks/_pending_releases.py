@@ -50,6 +50,10 @@ class PendingReleases:
         tickets = self.latest() if block is None else self.blocks.get(block)
         return tickets if isinstance(tickets, list) else []
 
+    def end_with(self, tickets: Tickets) -> bool:
+        """Whether no other release is pending."""
+        return self._tickets in ([], tickets)
+
     def use(self, tickets: Tickets | None) -> bool:
         """Use a ticket, and return whether it was unused. None picks a ticket of no block, or else the innermost block's."""
         if tickets is None:
