@@ -62,6 +62,28 @@ async def test_a_block_that_was_told_of_its_loss_can_record_that(twin, cell, loc
         assert await system.keys() == ["after", "status"]
 
 
+@pytest.mark.parametrize("reenters", [False, True], ids=["plain", "reentrant"])
+def test_a_block_that_was_told_of_its_loss_cannot_write_its_own_key(reenters):
+    """The block's fence is lifted here, so only the lost lock itself refuses the write."""
+
+    async def run(hosts):
+        async with client(hosts) as ours:
+            with contextlib.suppress(synod.LockLost):
+                async with ours.system.lock("ledger", strict=False) as lock:
+                    await ours.cell.delete(lock.fence())
+                    await wait_until(lambda: not lock.is_held)
+                    with pytest.raises(synod.LockLost):
+                        await ours.system.write("balance", 1)
+                    await ours.system.write("status", "failed")
+                    if reenters:
+                        assert await ours.system.get_lock("ledger", reentrant=True)
+                    with pytest.raises(synod.LockLost):
+                        await ours.system.write("ledger", 1)
+            assert await ours.system.keys() == ["status"]
+
+    simulated(run)()
+
+
 @simulated
 async def test_each_task_of_a_block_is_fenced(hosts):
     async def save(key):

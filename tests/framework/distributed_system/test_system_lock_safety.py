@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import gc
 import weakref
 
@@ -102,26 +101,6 @@ async def test_a_reentrant_lock_does_not_replace_the_lost_lock_of_a_get_lock_blo
             async with await system.get_lock("k", PATIENCE_S, reentrant=True):
                 with pytest.raises(synod.LockLost):
                     await system.write("k", 1)
-
-
-@pytest.mark.parametrize("reenters", [False, True], ids=["plain", "reentrant"])
-async def test_a_block_that_may_record_its_failure_cannot_write_the_key_of_its_lost_lock(reenters):
-    """The block's fence is lifted here, so only the lost lock itself refuses the write."""
-    with synod.local() as cell, await asyncio.to_thread(cell.connect_blocking) as observer:
-        async with synod.AsyncDistributedSystem(["a"], cell.hosts) as system, contextlib.AsyncExitStack() as blocks:
-            lock = await blocks.enter_async_context(system.lock("k", strict=False))
-            cell.expire((await asyncio.to_thread(observer.exists, lock.fence())).ephemeral_owner)
-            await wait_until(lambda: not lock.is_held)
-            with pytest.raises(synod.LockLost):
-                await system.write("result", 1)
-            await system.write("status", "failed")
-            if reenters:
-                await blocks.enter_async_context(await system.get_lock("k", PATIENCE_S, reentrant=True))
-            with pytest.raises(synod.LockLost):
-                await system.write("k", 1)
-            with pytest.raises(synod.LockLost):
-                await blocks.aclose()
-            assert await system.read(["k", "status"]) == [None, "failed"]
 
 
 @simulated
