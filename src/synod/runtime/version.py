@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-__version__ = "0.12.0"
+__version__ = "0.13.0"
 """As in pyproject.toml. Reading the package's metadata instead would slow down every start."""
 
 OLDEST_SUPPORTED: Final = "0.11.0"
