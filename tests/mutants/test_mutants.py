@@ -53,7 +53,7 @@ def test_no_mutant_has_an_undefined_name_or_a_syntax_error(mutants: list[Mutant]
         for file, text in mutant.sources().items():
             if mutant.raises != "NameError":
                 (tmp_path / f"{mutant.name}.{Path(file).name}").write_text(text)
-    options = ["--isolated", "--no-cache", "--select=F821", "--target-version=py314", "--output-format=concise"]
+    options = ["--isolated", "--no-cache", "--select=F821", "--target-version=py315", "--output-format=concise"]
     command = [sys.executable, "-m", "ruff", "check", *options]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
