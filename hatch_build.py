@@ -4,8 +4,6 @@ A wheel is pure Python unless `SYNOD_COMPILE=1` is set, because compiling takes 
 `SYNOD_OPT_LEVEL` is the C compiler's level of optimization, 3 by default.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sysconfig

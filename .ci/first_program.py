@@ -1,7 +1,5 @@
 """Runs the README's first program with the installed synod, on any system, and checks the results that never vary."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

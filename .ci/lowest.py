@@ -3,8 +3,6 @@
 Pip chooses the indirect dependencies, as the versions in constraints.txt fit only the newer direct ones.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

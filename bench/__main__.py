@@ -1,7 +1,5 @@
 """The command `python -m bench`: measure the systems in turns, and print a table of medians and ratios."""
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import gc

@@ -4,8 +4,6 @@
 balance of the account in the path. Accounts start at zero, and may be overdrawn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The callers of `_bank_app`, and the audit of the money."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

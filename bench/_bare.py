@@ -4,8 +4,6 @@
 the sender gets an answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, cast
 

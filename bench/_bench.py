@@ -6,8 +6,6 @@ same run. One row can vary by a third from one ten seconds to the next, for the 
 *plain* is the median of the ratios of neighboring turns, and *peer* the ratio to ZooKeeper over TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

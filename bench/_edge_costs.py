@@ -1,7 +1,5 @@
 """What an edge site costs: the CPU time of a read beside one in the cell, and the traffic of its idle link."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import time

@@ -6,8 +6,6 @@ The router translates the addresses of all sites (NAT), and the cell has no rout
 IP packets, so TCP itself meets the delay and the loss, and its acknowledgments and keepalives are counted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

@@ -6,8 +6,6 @@ general library for HTTP/2 or gRPC in Python would take more CPU than etcd, so t
 Ref: RFC 9113 (frames), RFC 7541 appendix A (static header table), gRPC over HTTP2; rpc.proto of etcd 3.4.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import ssl

@@ -6,8 +6,6 @@ those of synod, which also work with ZooKeeper; etcd is used through its HTTP ga
 they have to reconnect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

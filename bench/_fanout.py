@@ -5,8 +5,6 @@ write to the same number of sockets. With etcd, each connection has one watch st
 which uses the servers in turn.
 """
 
-from __future__ import annotations
-
 import itertools
 import select
 import socket

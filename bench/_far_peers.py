@@ -3,8 +3,6 @@
 Each has one of two shapes: three voters that are all far apart, or three voters in one room and an observer at a far site.
 """
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Writes to voters that are far apart, by clients that are spread evenly over them."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import select

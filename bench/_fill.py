@@ -1,7 +1,5 @@
 """Create many znodes or keys quickly, in transactions; each parent has a thousand children."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

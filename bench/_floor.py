@@ -12,8 +12,6 @@ transactions. A local read takes one `read` and one `write` system call. The mix
 and the generator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import struct

@@ -5,8 +5,6 @@ and tries again after a failure. The *gap* of a key is the longest time between 
 `WATCHED_S` later. The row without an event shows what the machine and the load alone do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -6,8 +6,6 @@ Each point is the cheapest of several short turns. A size is measured when the r
 writes fill the log, so at a million znodes a snapshot is under way part of the time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import struct
 import tempfile

@@ -1,7 +1,5 @@
 """The service of `_service_growth`, for `synod run`. A file in the working directory selects its second release."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

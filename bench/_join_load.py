@@ -1,7 +1,5 @@
 """Load for the machines of `_join_machines`: a load balancer, callers that retry, and an audit of their writes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

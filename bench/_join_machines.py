@@ -5,8 +5,6 @@ balancer, in another namespace that bridges them. It needs root. Nothing here st
 commands as forks of this process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

@@ -8,8 +8,6 @@ setting of the garbage collector, and nothing of synod's.
 the ratios show only the cost of the exclusion. No way has an access log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Formats the reports of `bench.keys`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from statistics import median
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Start and stop what `bench.keys` compares: the instances of each way, and the servers behind them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -3,8 +3,6 @@
 `fill` adds the first records, and `dump` returns all records for the audit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The requests to `_library_app`, and the audit of its records."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

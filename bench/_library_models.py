@@ -1,7 +1,5 @@
 """The records of the library and the forum, for `_library_app`, `_orm_app` and `_round_trips_app`."""
 
-from __future__ import annotations
-
 import datetime as dt
 from uuid import UUID, uuid4
 

@@ -7,8 +7,6 @@ A cut is silent: no data and no end of a connection crosses it. Unlike a real cu
 continues at once when the link is back. Over a real link, the backoff of TCP adds to that time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import selectors

@@ -4,8 +4,6 @@
 page's cost. It responds with the last title of each page.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime as dt

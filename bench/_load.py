@@ -9,8 +9,6 @@ protocol, and the headers of HTTP/2 frames for etcd. The same loop drives both, 
 in C gives the same figures within the noise.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import select

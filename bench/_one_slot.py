@@ -1,7 +1,5 @@
 """The `synod` command with a leader that keeps one slot in flight at any distance: a script. No config key does that."""
 
-from __future__ import annotations
-
 from functools import partial
 from unittest.mock import patch
 

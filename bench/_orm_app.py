@@ -4,8 +4,6 @@ They take the same locks as the SQL routes, and have the same constraints and in
 which is cheaper than a dependency. Objects do not expire at the commit, so a response needs no further query.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from contextlib import AsyncExitStack
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """The application of `bench.outage`, its callers, and the audit of their writes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

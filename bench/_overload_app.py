@@ -1,7 +1,5 @@
 """The applications of the overload benchmark. The peers serve the plain ones, and `synod run` serves them as a `Service`."""
 
-from __future__ import annotations
-
 import os
 import time
 from typing import Final

@@ -3,8 +3,6 @@
 They use plain streams, because a general HTTP client would take a core at these numbers of connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

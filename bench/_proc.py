@@ -1,7 +1,5 @@
 """Read CPU time, memory and limits of processes from the kernel."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

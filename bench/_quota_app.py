@@ -1,7 +1,5 @@
 """The service of `bench.quota`: users with a unique email and two indexes. As a program, it migrates them."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime as dt
 import os

@@ -4,8 +4,6 @@ Each way makes as many calls, or handles as many keys, as the variable `COUNT` s
 A way raises if a result is wrong.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Many clients reconnect to the leader at the same time: does it stay leader, and how long do its heartbeats pause?"""
 
-from __future__ import annotations
-
 import re
 import socket
 import struct

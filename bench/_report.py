@@ -1,7 +1,5 @@
 """Format the figures as a table, with ratios."""
 
-from __future__ import annotations
-
 import os
 import platform
 import sysconfig

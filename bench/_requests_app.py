@@ -3,8 +3,6 @@
 HTTP only starts a turn and returns its rate: the callers run inside the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -1,7 +1,5 @@
 """The transactions that `bench.round_trips` counts. They are called as functions, without HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The callers of `bench.round_trips`, and their audit. They run in the simulator as well as on a real event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

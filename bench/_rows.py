@@ -6,8 +6,6 @@
 reads are ZooKeeper's own guarantee (`reads = "sequential"`), and etcd's serializable read. Writes are the same with both settings.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ counted.
 These counts do not depend on the machine, so tests limit those of a transfer and of a local write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -14,8 +14,6 @@ stored format, in large transactions. `_usage` describes the figures.
     sql       `synod state --sql` writes Parquet, without a cell; see `_sql_growth`
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Thousands of idle sessions of the ZooKeeper protocol, which need little CPU in this process."""
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

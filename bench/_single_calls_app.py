@@ -1,7 +1,5 @@
 """The processes that write, read and lock keys, for `figures._single_calls`. `_state_app` serves them."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What the clients of an observer see: the latency of their reads, and what a cut of its link does to them."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

@@ -5,8 +5,6 @@ and the download, which the part `backup` measures. Each state has about 100 byt
 are those of the whole command, including its start.
 """
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """The time from the start of three servers with empty directories to the first acknowledged write."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import struct

@@ -4,8 +4,6 @@
 Every handler is a coroutine, so that none pays for a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

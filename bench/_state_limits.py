@@ -5,8 +5,6 @@ ten minutes, so one rate is computed from the default quota and the size of a re
 expired responses as fast as it stores new ones, which is measured with a shorter lifetime.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import re

@@ -1,7 +1,5 @@
 """The callers of `bench.state`, and the audit that proves that each acknowledged write was applied exactly once."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

@@ -1,7 +1,5 @@
 """Formats a report of `bench.state`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from statistics import median
 from typing import Any, Final

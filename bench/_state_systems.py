@@ -3,8 +3,6 @@
 Everything listens only on loopback.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The cost of an idle system: memory when empty and filled, and CPU for ten thousand idle sessions."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

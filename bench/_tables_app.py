@@ -4,8 +4,6 @@ The accounts are those of `_bank_app`, and `_library_app` has further routes.
 `GET /runs` says how often this instance has run each handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections import Counter

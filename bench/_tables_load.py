@@ -1,7 +1,5 @@
 """The callers of `_tables_app`, and the audit of their requests."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

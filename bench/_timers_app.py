@@ -8,8 +8,6 @@
 The call from key N adds one to the counter of key N + `KEYS`.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 from typing import Any, Final

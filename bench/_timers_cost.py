@@ -3,8 +3,6 @@
 The plain writes go to the same service, so they include its periodic scans for pending timers.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

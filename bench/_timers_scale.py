@@ -3,8 +3,6 @@
 The pending timers are due in a day, and lateness is that of one-second timers. The instance's clock then skips the day.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

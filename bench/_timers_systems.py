@@ -1,7 +1,5 @@
 """The systems that `bench.timers` measures, and how to count their stored calls."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

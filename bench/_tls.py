@@ -7,8 +7,6 @@ OpenSSL 3.0 needs about as many instructions to read or write one record as a re
 plaintext.
 """
 
-from __future__ import annotations
-
 import functools
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What an operation costs a cell, the service on it, and the command that performs it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -1,7 +1,5 @@
 """The part of the ZooKeeper protocol that is needed to load a server, synod or ZooKeeper."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import select

@@ -6,8 +6,6 @@ machine, so it shows in seconds whether a change adds work to the way of a reque
 `python -m bench`.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import struct

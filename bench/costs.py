@@ -5,8 +5,6 @@ All clients use the leader, which is the busiest replica then.
 Three loads differ in how many writes share a slot, so that the costs of slots and writes can be told apart by least squares.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 import time

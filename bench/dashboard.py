@@ -7,8 +7,6 @@ are taken: use that to work on the dashboard.
 The button for the language needs a Chinese font (Debian: `apt-get install fonts-noto-cjk`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -7,8 +7,6 @@ link. The systems run one after the other on this machine. `_links` makes the di
 `--only edge` prints a fourth table instead, with the costs of an edge site (`_edge_costs`). It needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import logging

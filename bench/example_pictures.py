@@ -3,8 +3,6 @@
 Three instances of each example run with a temporary cell. A few guests use it, and Debian's Chromium takes the picture.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

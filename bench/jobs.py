@@ -7,8 +7,6 @@
 - *after a kill*: the process that runs the jobs is killed; how long until the next run, with sessions of 2 s?
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

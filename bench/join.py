@@ -4,8 +4,6 @@ Three machines are network namespaces, each with a replica and one instance of a
 cell, and ends with an audit of the writes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -18,8 +18,6 @@ quartiles in parentheses. The Redis lock is that of redis-py with hiredis, and n
 --group bench`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

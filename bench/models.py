@@ -4,8 +4,6 @@ A write goes from the stored bytes to the new bytes, without a cell or HTTP. It 
 with `model_validate` and `model_dump`. Those two calls are also measured alone, without JSON text.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import json

@@ -18,8 +18,6 @@ this computer was too busy for exact times.
 turns, so that drift of the computer cancels. `--against .` shows the noise.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -4,8 +4,6 @@ Each has its own directory and free loopback ports, and syncs its data to disk b
 package configures it. The interop tests use them as well.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import functools

@@ -13,8 +13,6 @@ fills the table. The parts then run in this order:
 Callers never retry. Each result is printed as a line of JSON. The exit code is 1 if a request failed or a record is missing. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import datetime as dt

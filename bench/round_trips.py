@@ -15,8 +15,6 @@ Each case has a new service, runs for a while before it counts, and ends with an
     python -m bench.round_trips --rows sign-up --instances 12
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

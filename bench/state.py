@@ -19,8 +19,6 @@ include their deletion. The stores are set up as follows:
 skipped with a note.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

@@ -12,8 +12,6 @@ also lets requests compete for addresses, books and loans, which shows that each
 `--progress` measures other rows, which show that slow and large transactions neither starve nor stop the others.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

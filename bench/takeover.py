@@ -5,8 +5,6 @@ keys all the time, and notes the longest time between two results for each key o
 replicas.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -4,8 +4,6 @@
 Each part fails unless all of its work was done exactly once.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """The CPU time of Flask's downloads and streams, as a service and under Flask's development server: `python -m bench.wsgi`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import statistics

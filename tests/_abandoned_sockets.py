@@ -4,8 +4,6 @@ Python warns about such a socket only when it collects it. A cache can delay tha
 then fails an unrelated test. So these sockets are never collected, and `conftest.py` checks each test when it ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Make backup files without a cell."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

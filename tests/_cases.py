@@ -1,7 +1,5 @@
 """Many cases of a quick test as one test."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Real certificates for tests. Each CA is created once per process."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from functools import cache
 from pathlib import Path

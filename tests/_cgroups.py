@@ -1,7 +1,5 @@
 """Imitated cgroup files in a temporary folder. Their formats are those of Linux 6.1 for version 2, and of Linux 7.3 for version 1."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A chain with an intermediate authority, and what copying and editing do to its files."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import ssl

@@ -4,8 +4,6 @@ A file system may keep more than was synced, so each moment yields three states:
 synced content, and everything, which is also what a kill leaves.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -5,8 +5,6 @@ that: `<!-- example: NAME -->` leaves the block to the test that calls `example(
 marks a few lines that cannot run alone and are only compiled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

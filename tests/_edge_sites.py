@@ -14,8 +14,6 @@ A site reaches the cell's peer port and the instances' internal ports only throu
 redirects the connections, so the site's processes use asyncio's event loop instead of uvloop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """What Python's cycle collector sees of an object and of everything that it refers to."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Gives the znodes of a simulated cell the versions that they would have after months of writes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 

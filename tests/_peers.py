@@ -1,7 +1,5 @@
 """The systems that tests compare with, from `bench.peers`: Apache ZooKeeper as the oracle, etcd beside it."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A file's worker depends only on that file. So a test follows the same tests in e
 the tests of other workers. Some workers finish early in return, which `WorkerTimes` shows.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 import time

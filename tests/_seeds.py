@@ -1,7 +1,5 @@
 """Runs the seeds of a simulated world by hand: `cd tests; python -m jobs.jobs_world 0 500`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ A service's session lasts 4 s by default. Several workers share two cores, so a 
 services of whichever test is running would lose their keys. Other clients have sessions of 10 s, which last through 7 s.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 

@@ -1,7 +1,5 @@
 """Valid statuses for tests that stand in for a replica."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from synod.runtime.version import __version__

@@ -7,8 +7,6 @@
 So CI runs a new test without an entry anywhere.
 """
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cell whose replicas have certificates, and clients that connect to it over TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

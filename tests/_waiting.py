@@ -1,7 +1,5 @@
 """Waiting for a condition that nothing announces, such as the state of another process."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

@@ -1,7 +1,5 @@
 """A socket that outlives its event loop is reported for the test that left it, and never for a later test."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

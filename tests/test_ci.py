@@ -3,8 +3,6 @@
 The script runs in a copy, with stand-ins for `make`, `apt-get` and `synod` that only record their arguments.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Every documented failure has an entry in evidence.toml, and every entry names tests and mutants that exist."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 

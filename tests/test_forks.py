@@ -1,7 +1,5 @@
 """A command that a test starts as a fork answers, fails and ends like one in an interpreter of its own."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Everything that reads or predicts the version of a znode keeps working where that version wraps."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A stall of the worker fails no test of a service, and a test still gets the session timeout that it chooses."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 

@@ -1,7 +1,5 @@
 """`make test` covers every package, the gate covers every guarantee, and the full run has each test that both leave out."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

@@ -3,8 +3,6 @@
 Further arguments are passed to Zensical. `python -m website reference` updates the generated pages in docs/.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

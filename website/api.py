@@ -1,7 +1,5 @@
 """The API pages: api.toml as directives for mkdocstrings, which renders the docstrings."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from pathlib import Path

@@ -3,8 +3,6 @@
 The site and `signatures` both load this extension of Griffe.
 """
 
-from __future__ import annotations
-
 import griffe
 
 IMPLEMENTED_BY = {"BlockingClient": "BlockingCell", "Client": "Cell", "LeaseKeeper": "Cell", "LockClient": "Cell"}

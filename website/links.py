@@ -1,7 +1,5 @@
 """Checks the links of the built site, whose pages and anchors can differ from those in the repository."""
 
-from __future__ import annotations
-
 from html.parser import HTMLParser
 from pathlib import Path
 from urllib.parse import unquote, urlsplit

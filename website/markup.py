@@ -1,7 +1,5 @@
 """Turn the plain text of docstrings and help texts into Markdown for a page in docs/reference."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

@@ -3,8 +3,6 @@
 The site has the same reference, except that its API pages show the whole docstrings.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import re

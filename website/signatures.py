@@ -3,8 +3,6 @@
 Griffe reads the source without running it, as it does for the site, so every version of Python writes the same text.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Iterator

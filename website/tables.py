@@ -1,7 +1,5 @@
 """The references of config keys, exceptions, findings and metrics, from their definitions."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import json

@@ -3,8 +3,6 @@
 Requests arrive at random times, which are the same for all cases of a round, and do not wait for earlier responses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The throughput and memory of a cell, of ZooKeeper and of etcd, all with TLS. The cell's variants take turns in the same rounds."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

@@ -4,8 +4,6 @@ Every panel has a linear scale that starts at zero, and shows its peers whether 
 background, so it stays legible on a page whose theme differs from the system's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 from xml.sax.saxutils import escape

@@ -1,7 +1,5 @@
 """Failover as users feel it, with TLS and default timeouts: of the leader, of a lock's holder, and of the owner of keys."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import multiprocessing

@@ -1,7 +1,5 @@
 """A handler on three workers, beside Ray Serve, Dask and Celery. `bench.handlers` has the method."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Compares ways to increment one key. docs/reference/performance.md states the method, and `_increments_app` has the ways."""
 
-from __future__ import annotations
-
 import time
 import urllib.error
 from collections.abc import Sequence

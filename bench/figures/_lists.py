@@ -3,8 +3,6 @@
 The keys are written in the stored format before the instances start. Every page is compared with the expected order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Responses in time against offered load, under `synod run` and its peers. docs/reference/performance.md states the method."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Draws the results of `_overload` as SVG: a plot for each workload, with linear scales that start at zero."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from bench._overload_load import PATIENCE_S

@@ -1,7 +1,5 @@
 """Puts the stored figures between the marks of the performance page, of the README and of bench/README.md."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The parts of the measurement. Each runs in a process of its own and writes its own file, so a failure loses no other part."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

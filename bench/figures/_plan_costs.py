@@ -1,7 +1,5 @@
 """Derives the costs that `synod plan` assumes from the stored results, and writes them as a module of synod."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from decimal import ROUND_CEILING, Context

@@ -1,7 +1,5 @@
 """64 HTTP callers add to one counter, with the application, the load and the audit of `bench.state`."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path

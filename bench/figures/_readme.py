@@ -1,7 +1,5 @@
 """The README's paragraph and chart, which repeat the headline figures of the performance page."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Compares cached reads and bulk calls. docs/reference/performance.md states the method, and `_reads_app` has the calls."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path

@@ -5,8 +5,6 @@ PySyncObj's callers run in the leader of three nodes, with ticks of 1 ms, append
 The three ZooKeeper servers are warmed up first.
 """
 
-from __future__ import annotations
-
 import urllib.error
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing

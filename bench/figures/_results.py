@@ -1,7 +1,5 @@
 """The files in bench/results: one for each part, with its conditions and one line for each case, which has every turn's figures."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

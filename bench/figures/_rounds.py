@@ -1,7 +1,5 @@
 """What each part takes and returns, and how its cases take turns so that drift of the machine cancels."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeVar

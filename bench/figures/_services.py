@@ -1,7 +1,5 @@
 """The published selection from `bench.keys`, `bench.state`, `bench.timers` and `bench.join`, which describe their methods."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

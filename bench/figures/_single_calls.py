@@ -1,7 +1,5 @@
 """Compares the writes, reads and locks of one thread. bench/README.md states the method, and `_single_calls_app` has the calls."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """The tables of the performance page. A cell is an English text, which `_pages` translates, or a number, which it rounds."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from statistics import median

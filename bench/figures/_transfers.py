@@ -3,8 +3,6 @@
 The instances of all banks run from source. Only the replicas use the build that is installed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from functools import partial

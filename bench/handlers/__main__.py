@@ -1,7 +1,5 @@
 """Measures one subject, as the first process of its namespaces. `_isolation.run_isolated` starts this program."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

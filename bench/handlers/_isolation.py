@@ -1,7 +1,5 @@
 """Runs a subject in network and process namespaces of its own. This needs Linux, `unshare`, `ip`, and root or user namespaces."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

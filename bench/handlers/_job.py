@@ -1,7 +1,5 @@
 """The user's function, which is the same in every subject."""
 
-from __future__ import annotations
-
 import time
 from typing import Final, Protocol
 

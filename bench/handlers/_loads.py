@@ -1,7 +1,5 @@
 """Callers that wait for each response (a closed loop), and calls that arrive whatever the subject does (an open loop)."""
 
-from __future__ import annotations
-
 import math
 import random
 import secrets

@@ -1,7 +1,5 @@
 """Starts, finds and measures processes. /proc lists only those of the subject, because it has a namespace of its own."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

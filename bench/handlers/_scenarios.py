@@ -1,7 +1,5 @@
 """What is measured, in this order, on a running subject with each kind of pool. `scale` shortens all loads for a smoke test."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import time

@@ -1,7 +1,5 @@
 """The compared systems. Each has three workers, and none uses TLS. What they promise differs."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import functools

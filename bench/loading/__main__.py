@@ -1,7 +1,5 @@
 """Runs the measurement that the package describes, and prints a Markdown table."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

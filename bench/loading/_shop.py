@@ -1,7 +1,5 @@
 """The measured processes of `bench.loading`: `_shop.py ROLE RECORDS`. It uses only the public API, so every release can run it."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime as dt
 import json

@@ -9,8 +9,6 @@ After `synod user renew patroni`, run this again, copy the directory, and restar
 existing certificate and an existing patroni.yml are kept.
 """
 
-from __future__ import annotations
-
 import argparse
 import ipaddress
 import json

@@ -1,7 +1,5 @@
 """The admin clients return only complete and valid responses, and never claim wrongly that nothing was changed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """A status is validated where it arrives, and reaches its readers unchanged."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

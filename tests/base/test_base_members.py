@@ -1,7 +1,5 @@
 """The members of a cell change one at a time. New ones do not vote at once, and removed ones never return unchanged."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

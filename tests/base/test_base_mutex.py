@@ -1,7 +1,5 @@
 """A mutex in a program whose signal handlers may raise."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from functools import partial

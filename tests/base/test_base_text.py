@@ -1,7 +1,5 @@
 """Text files from different editors are read, or refused with the reason."""
 
-from __future__ import annotations
-
 import pytest
 
 from synod.base import counted, text_of

@@ -1,7 +1,5 @@
 """Ballots are ordered, configurations have one encoding, and errors say whether an operation was applied."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import importlib

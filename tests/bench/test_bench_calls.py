@@ -1,7 +1,5 @@
 """The common write stays short. Calls are counted, since times vary too much for a test."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The benchmark of distance delays and cuts its links as it says, and reports the stops that clients saw."""
 
-from __future__ import annotations
-
 import math
 import select
 import socket

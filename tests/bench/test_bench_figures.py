@@ -1,7 +1,5 @@
 """Measured figures reach every page and the chart, rounded, and a part that fails loses no other result."""
 
-from __future__ import annotations
-
 import sys
 import xml.etree.ElementTree as ET
 

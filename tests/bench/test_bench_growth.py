@@ -1,7 +1,5 @@
 """The benchmark of a growing service runs each of its parts."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """The benchmark of handlers measures synod, counts only responses in time, audits increments, and starts no subject outside its namespaces."""
 
-from __future__ import annotations
-
 import math
 import subprocess
 import sys

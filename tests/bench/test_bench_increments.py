@@ -1,7 +1,5 @@
 """The benchmark of increments runs on synod without its peers, and notices lost increments."""
 
-from __future__ import annotations
-
 import pytest
 from bench._timers_systems import patient_cell
 from bench.figures._increments import OURS, Counters

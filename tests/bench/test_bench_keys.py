@@ -1,7 +1,5 @@
 """The benchmark of exclusion sends the load that its rows name, and counts only writes that were done."""
 
-from __future__ import annotations
-
 import json
 import socket
 from array import array

@@ -1,7 +1,5 @@
 """The benchmark of the copy runs, and subtracts what a process needs without the large table."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

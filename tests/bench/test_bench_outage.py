@@ -1,7 +1,5 @@
 """The benchmark of outages runs, and its audit and its table tell the truth."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The benchmark of a full quota runs every step, and passes its audit."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The benchmark of `process_request` notices lost writes."""
 
-from __future__ import annotations
-
 import pytest
 from bench._requests_app import Turn
 

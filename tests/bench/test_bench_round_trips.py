@@ -1,7 +1,5 @@
 """The benchmark of round trips counts in the unit that it names, and its audit notices wrong tables."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The benchmark of single calls runs on synod without its peers."""
 
-from __future__ import annotations
-
 import pytest
 from bench._timers_systems import patient_cell
 from bench.figures._single_calls import CALLS, SingleCallers

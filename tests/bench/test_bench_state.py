@@ -1,7 +1,5 @@
 """The benchmark of state counts only writes that were applied, and compares cases within a round."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

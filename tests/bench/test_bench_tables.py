@@ -1,7 +1,5 @@
 """The benchmark of tables runs, its ratios say that higher is better, and its audit notices wrong records."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

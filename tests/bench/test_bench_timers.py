@@ -1,7 +1,5 @@
 """The benchmark of stored calls runs, compares within rounds, and notices work that was not done."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Benchmarks over TLS: the generator's socket, and the table that compares with plain text."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """The benchmark of transfers audits the money, and says which build it measured."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """The directory of `synod init` is complete and closed to other users, and its certificates have no further use."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import sys

@@ -1,7 +1,5 @@
 """Files that synod did not issue: chains with an intermediate authority, and files that an editor has saved."""
 
-from __future__ import annotations
-
 import codecs
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Certificate files that another machine would refuse are refused at home, with an error that says what to do."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from datetime import UTC, datetime, timedelta

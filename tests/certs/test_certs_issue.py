@@ -3,8 +3,6 @@
 `issued_by_0_2_0` holds a CA that protects nothing, and two certificates that it signed.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The secret of a cell: its text, what is derived from it, and the certificates that it issues."""
 
-from __future__ import annotations
-
 import math
 import ssl
 import time

@@ -1,7 +1,5 @@
 """The subject of a certificate has the form that ACLs use."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

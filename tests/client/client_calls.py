@@ -3,8 +3,6 @@
 A new coroutine of `Cell` must be added here: `test_every_call_is_known` says so.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

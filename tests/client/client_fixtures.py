@@ -1,7 +1,5 @@
 """Fixtures to test clients and recipes with a cell in this process, a real cell of three replicas, and Apache ZooKeeper."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -4,8 +4,6 @@ The tests of both rooms share them, so that each system is started once in a run
 `client.client_systems`; under another name it would be loaded twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Promises that every public call of a client keeps: on virtual time, on another event loop, and in a forked child."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

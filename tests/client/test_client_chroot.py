@@ -1,7 +1,5 @@
 """A chroot: a client of `host:2181/team` sees that znode as `/`, on a synod cell and on Apache ZooKeeper."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

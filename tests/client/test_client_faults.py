@@ -1,7 +1,5 @@
 """A client with faults and limits, on virtual time; tests that need a real process or thread are at the end."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

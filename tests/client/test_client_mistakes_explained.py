@@ -1,7 +1,5 @@
 """A beginner's mistake gets an error that says what to use instead."""
 
-from __future__ import annotations
-
 import inspect
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 

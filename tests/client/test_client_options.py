@@ -1,7 +1,5 @@
 """`Cell`, `connect` and `BlockingCell` spell out the same options, so that editors and type checkers see them."""
 
-from __future__ import annotations
-
 import inspect
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The API as users see it: the effect of each call on every system, and what each error says about the outcome."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import subprocess

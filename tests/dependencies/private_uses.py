@@ -3,8 +3,6 @@
 As a script, it prints the tests of the known uses, which `make test-latest` runs.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

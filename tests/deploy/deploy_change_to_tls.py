@@ -6,8 +6,6 @@ with this process. The first argument is an empty directory; a second argument, 
 It prints one object of JSON for each observation. `test_deploy_tls.py` judges them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import multiprocessing

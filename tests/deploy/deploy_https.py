@@ -4,8 +4,6 @@ The commands run unchanged, in namespaces with only loopback and a private /etc 
 stand-ins. The last one takes its commands from the shipped unit, but runs them as root.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

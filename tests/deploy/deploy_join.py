@@ -4,8 +4,6 @@ Its arguments are the name of a scenario and an empty directory. It prints each 
 the logs of the machines. `test_deploy_join.py` runs it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

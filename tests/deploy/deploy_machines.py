@@ -4,8 +4,6 @@
 file systems inside the namespaces, which disappear when their first process ends.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The Kubernetes manifest, and its validation against the schemas."""
 
-from __future__ import annotations
-
 import warnings
 from pathlib import Path
 

@@ -5,8 +5,6 @@ once, so every retry is HAProxy's. Faults hit the cell's leader in odd rounds, a
 the failed, doubled and lost writes of each event. `test_deploy_proxy.py` runs it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

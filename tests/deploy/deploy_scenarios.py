@@ -1,7 +1,5 @@
 """Runs a scenario of `deploy_join` in a process of its own."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

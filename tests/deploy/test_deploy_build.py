@@ -1,7 +1,5 @@
 """A wheel is pure unless the compiled build is requested, and such a request never yields a pure wheel."""
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 from pathlib import Path

@@ -3,8 +3,6 @@
 The machines are network namespaces. `deploy_join.py` has the scenarios.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 `test_deploy_machines.py` runs them.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

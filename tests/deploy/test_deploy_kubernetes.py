@@ -1,7 +1,5 @@
 """deploy/kubernetes.yaml is valid, and its parts match each other and the replica's config."""
 
-from __future__ import annotations
-
 import copy
 import socket
 

@@ -1,7 +1,5 @@
 """Run the deployment files and the procedures of the manual: in containers as a manifest describes them, and under systemd."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

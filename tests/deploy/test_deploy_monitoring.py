@@ -1,7 +1,5 @@
 """The alert rules and the Grafana dashboard are valid, and use only metrics that a replica exports."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`deploy/patroni/prepare.py` writes private files, and refuses what would not work. `make engines` runs Patroni itself."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

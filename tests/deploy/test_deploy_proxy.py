@@ -1,7 +1,5 @@
 """`synod proxy` in a deployment: its systemd unit, and the events of `deploy_proxy.py`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

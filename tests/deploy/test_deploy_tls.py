@@ -3,8 +3,6 @@
 The machines are network namespaces. All tests share one run of `deploy_change_to_tls.py`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

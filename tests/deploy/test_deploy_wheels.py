@@ -1,7 +1,5 @@
 """The files of `make dist`: synod runs outside its checkout, whichever of them it is installed from, or from git."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -3,8 +3,6 @@
 The process prints each step, so that a test can wait for it, and sends itself the signal when it first reaches STEP.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import runpy

@@ -4,8 +4,6 @@
 namespaces, as root. Each machine has a temporary home directory, and all share one virtual environment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

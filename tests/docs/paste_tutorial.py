@@ -3,8 +3,6 @@
 `test_docs_tutorial.py` runs this in a process of its own, because it enters network namespaces, as root.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

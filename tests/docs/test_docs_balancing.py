@@ -1,7 +1,5 @@
 """The guide to load balancing agrees with the code."""
 
-from __future__ import annotations
-
 from _docs import page, rows
 from synod.balance import POLICY_NAMES
 

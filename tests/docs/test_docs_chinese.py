@@ -4,8 +4,6 @@ A failure names the page and the section whose translation is missing or out of 
 in `README.zh.md`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from difflib import SequenceMatcher

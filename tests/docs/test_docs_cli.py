@@ -1,7 +1,5 @@
 """The reference of the commands agrees with the code."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The commands of docs/operations/edge-sites.md work as written."""
 
-from __future__ import annotations
-
 import pytest
 
 from _cells import synod

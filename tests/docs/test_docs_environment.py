@@ -1,7 +1,5 @@
 """The reference of environment variables agrees with the code."""
 
-from __future__ import annotations
-
 import re
 
 from _docs import ROOT, page

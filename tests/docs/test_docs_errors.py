@@ -1,7 +1,5 @@
 """The reference of exceptions agrees with the code."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

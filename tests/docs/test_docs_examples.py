@@ -1,7 +1,5 @@
 """The Python examples of the manual run, and print what their comments say. `tests/_docs.py` explains the markers."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import re

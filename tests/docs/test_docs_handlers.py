@@ -1,7 +1,5 @@
 """The guide's worker, caller and recipes work as it says, also through crashes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

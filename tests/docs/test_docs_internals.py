@@ -1,7 +1,5 @@
 """The pages for contributors agree with the code."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 

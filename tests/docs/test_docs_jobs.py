@@ -1,7 +1,5 @@
 """The applications in the guides to jobs and dynamic configuration run."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Any
 

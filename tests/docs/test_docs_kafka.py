@@ -1,7 +1,5 @@
 """The recipes of the Kafka guide run as written, in real processes that are killed, against librdkafka's mock cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """What applies to every page: links work, and the commands and tests that it cites exist."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

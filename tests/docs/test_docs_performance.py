@@ -1,7 +1,5 @@
 """The published figures agree with the stored results of the benchmarks."""
 
-from __future__ import annotations
-
 from bench.figures._pages import ROOT, render
 from bench.figures._parts import PARTS
 from bench.figures._results import load

@@ -1,7 +1,5 @@
 """The examples of the README, the home page, the quickstart and the tour run when they are pasted."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import queue

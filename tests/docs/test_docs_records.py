@@ -2,8 +2,6 @@
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

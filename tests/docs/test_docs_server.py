@@ -1,7 +1,5 @@
 """The reference of config keys and HTTP routes agrees with the code."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

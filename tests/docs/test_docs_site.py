@@ -1,7 +1,5 @@
 """The documentation site is complete: readers can reach every page, and look up every public name."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The applications of the guides to tables behave as the pages say, and the tests on those pages pass."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """The messages that the troubleshooting page quotes are those of the code."""
 
-from __future__ import annotations
-
 import ast
 import re
 

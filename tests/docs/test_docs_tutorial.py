@@ -1,7 +1,5 @@
 """Every block of the tutorial works as written, in its order."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

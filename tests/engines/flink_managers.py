@@ -1,7 +1,5 @@
 """Flink on a cell: two JobManagers, one of which leads, and a job that goes on from its last checkpoint."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

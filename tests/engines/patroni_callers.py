@@ -1,7 +1,5 @@
 """Callers of `patroni_bank`, which remember what was acknowledged, and the audit that compares it with the database."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -7,8 +7,6 @@ The shipped files are used with this run's paths. Two variants change one settin
 lose writes, which shows that the audit can fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -7,8 +7,6 @@ installed first, each in an environment of its own below `.engines`, because the
 those of synod.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

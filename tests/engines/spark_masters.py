@@ -1,7 +1,5 @@
 """Spark on a cell: two standalone masters, one of which leads, and an application that goes on while they change."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

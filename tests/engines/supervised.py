@@ -1,7 +1,5 @@
 """Processes of an engine, run as a supervisor would: one that ends is started again."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

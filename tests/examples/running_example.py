@@ -1,7 +1,5 @@
 """What the tests of examples/tickets and examples/auction share: running instances, their stores, and a client's retries."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

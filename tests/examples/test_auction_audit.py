@@ -1,7 +1,5 @@
 """The books of examples/auction balance through kills, retries and a rolling release, on every store."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

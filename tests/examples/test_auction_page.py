@@ -1,7 +1,5 @@
 """Two bidders use the page of examples/auction in Chromium, while its instances are killed."""
 
-from __future__ import annotations
-
 import os
 import signal
 import uuid

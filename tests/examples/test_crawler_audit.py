@@ -1,7 +1,5 @@
 """examples/crawler saves each page once although a worker is killed, and its audit notices a crawler that does not."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

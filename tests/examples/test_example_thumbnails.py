@@ -1,7 +1,5 @@
 """examples/thumbnails works as its README says, with real workers behind its front end."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import random

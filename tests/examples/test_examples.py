@@ -1,7 +1,5 @@
 """The applications in examples/ work as their READMEs say, with several instances under `synod run`."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The books of examples/tickets balance after an instance is killed, on every store."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Two buyers use the page of examples/tickets in Chromium, while its instances are killed."""
 
-from __future__ import annotations
-
 import os
 import signal
 

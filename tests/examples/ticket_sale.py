@@ -1,7 +1,5 @@
 """What the tests of examples/tickets share: a mail server."""
 
-from __future__ import annotations
-
 import contextlib
 import email
 import re

@@ -1,7 +1,5 @@
 """A time is read as its writer meant it, or refused, on every version of Python."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """One copy of a program with APScheduler 3. It appends each run to the file that its argument names."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A Celery application with a broker in a directory, for `celery -A integrations.celery_app beat -S synod`."""
 
-from __future__ import annotations
-
 import os
 
 from celery import Celery

@@ -5,8 +5,6 @@
 `hang` in the directory makes the second migration wait until its process is killed. `lose` makes it lose its session.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

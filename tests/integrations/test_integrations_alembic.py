@@ -1,7 +1,5 @@
 """`migrate_once` with a project as `alembic init` creates it: one instance migrates, and the database decides."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import sqlite3

@@ -1,7 +1,5 @@
 """`synod.apscheduler.Once`: several copies of a program with APScheduler 3 run each job once."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

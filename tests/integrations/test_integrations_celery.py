@@ -1,7 +1,5 @@
 """`celery beat -S synod` on several hosts: one sends, and another one takes over without sending anything twice."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

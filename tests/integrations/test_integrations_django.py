@@ -1,7 +1,5 @@
 """The commands of `synod.django`, in a project with several copies; `django_project.py` is that project."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

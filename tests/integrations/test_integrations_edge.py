@@ -1,7 +1,5 @@
 """No kind of job runs at an edge site, and each says so once."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from datetime import UTC, datetime, timedelta

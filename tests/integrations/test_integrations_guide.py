@@ -1,7 +1,5 @@
 """The examples in the guides to Django, APScheduler and Celery that need more than a cell."""
 
-from __future__ import annotations
-
 import threading
 from datetime import UTC, datetime
 from typing import Any

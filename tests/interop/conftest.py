@@ -6,8 +6,6 @@ There are two systems of three servers each, which all tests share. Each test us
 a server starts it again before it ends.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

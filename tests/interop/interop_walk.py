@@ -4,8 +4,6 @@ The frames depend only on the seed. Each system has its own zxids, sessions and 
 and then renamed in order of appearance.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 It shares no code with `synod.wire`. Otherwise a mistake in both the server and its codec would not be noticed.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Services, jobs, settings and rate limits work on Apache ZooKeeper, below a chroot that keeps environments apart."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

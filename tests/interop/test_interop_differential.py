@@ -3,8 +3,6 @@
 The frames of the first test are random. The others each have those of one feature.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Rate limits on Apache ZooKeeper with its default configuration, which has no znodes with a time to live."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Every operation of kazoo gives the same result with Apache ZooKeeper and with a cell."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """kazoo's recipes work unmodified between clients at different replicas, with ZooKeeper and with a cell."""
 
-from __future__ import annotations
-
 import datetime as dt
 import threading
 from collections.abc import Callable

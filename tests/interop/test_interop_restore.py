@@ -1,7 +1,5 @@
 """A backup can be restored into Apache ZooKeeper, which is the way out of synod."""
 
-from __future__ import annotations
-
 import secrets
 
 import pytest

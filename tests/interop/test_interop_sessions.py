@@ -1,7 +1,5 @@
 """Sessions start, move and end in the same way with ZooKeeper and with a cell. The tests use plain connections."""
 
-from __future__ import annotations
-
 import contextlib
 import struct
 import threading

@@ -1,7 +1,5 @@
 """ZooKeeper's own shell, with its Java client, works unmodified with ZooKeeper and with a cell."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The four-letter words, which monitoring uses, have the same keys with ZooKeeper and with a cell."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

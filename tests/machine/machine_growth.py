@@ -7,8 +7,6 @@ The secret can create a cell throughout. `grow(seed)` raises `AssertionError` un
 3. No machine gives up the data of a cell that has not replaced it, and the operator's procedure loses no write of the first cell.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from machine.machine_simulated import PATIENCE, Process, World, listing

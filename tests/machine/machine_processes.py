@@ -1,7 +1,5 @@
 """Real processes that form a cell with `--join`."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

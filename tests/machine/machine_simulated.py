@@ -14,8 +14,6 @@ The faults are starts in any order, mixed lists, wipes, late mounts, partitions 
 snapshots, and restores are left to tests with real processes.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

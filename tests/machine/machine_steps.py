@@ -1,7 +1,5 @@
 """Member lists and disks, as inputs of a machine's next step."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from synod.certs import Secret

@@ -1,7 +1,5 @@
 """The replica of `synod run --join` does not depend on the application."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

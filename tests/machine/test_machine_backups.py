@@ -1,7 +1,5 @@
 """`--backups` takes backups beside a machine's replica, and its failures are findings that stop nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import queue

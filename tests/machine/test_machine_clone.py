@@ -1,7 +1,5 @@
 """A clone does not run the replica of its original, and no other machine is mistaken for a clone."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

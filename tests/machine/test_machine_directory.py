@@ -1,7 +1,5 @@
 """What the supervisor does to its data directory. The cell is a stand-in, and no replica runs."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

@@ -1,7 +1,5 @@
 """An edge site refuses a file, a directory or an option that it cannot use, and names the cure. No cell runs here."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import os

@@ -1,7 +1,5 @@
 """Three edge sites behind NAT, as real processes: whatever happens to them, the cell keeps working and they catch up."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """`synod run --edge` as real processes."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The list of machines: its ports, its mistakes, and how a machine finds itself in it."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

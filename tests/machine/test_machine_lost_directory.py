@@ -1,7 +1,5 @@
 """Machines whose data directories are deleted while they run."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

@@ -1,7 +1,5 @@
 """Operators learn of a memory limit before it is reached, and each supervisor names a kill for lack of memory."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """One secret runs one cell: when a learner may vote, and each row of the table in `machine/_one_cell`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`synod up --join` and `synod run --join` as real processes, which take the place of machines on loopback."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Programs with `join=True` inside `synod run --join`, beside it, and after a restore."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

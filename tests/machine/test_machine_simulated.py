@@ -1,7 +1,5 @@
 """Machines that start in any order, crash between any two steps and lose disks: see `machine_simulated` for the oracles."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """A cell of real processes grows from one machine, which then loses its disk."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

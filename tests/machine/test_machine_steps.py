@@ -1,7 +1,5 @@
 """Each row of the table in `machine/_steps`, and each reason to wait. The machine is `c` unless a test says otherwise."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

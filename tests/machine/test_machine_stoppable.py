@@ -1,7 +1,5 @@
 """`synod stoppable` for machines with `--join`, as the shipped unit and manifest run it."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

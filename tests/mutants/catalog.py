@@ -1,7 +1,5 @@
 """Read the mutants from the TOML files in this directory. CONTRIBUTING.md describes the format."""
 
-from __future__ import annotations
-
 import tomllib
 from dataclasses import dataclass
 from pathlib import Path

@@ -3,8 +3,6 @@
 Output alone would miss many: a server turns an exception into a 500 response, and nobody reads the stderr of most processes.
 """
 
-from __future__ import annotations
-
 import ast
 import difflib
 from pathlib import Path

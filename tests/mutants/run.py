@@ -1,7 +1,5 @@
 """Break the code on purpose, one mutant at a time, and check that its test fails. Exits with 1 if one survives or is broken."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 import math

@@ -1,7 +1,5 @@
 """Choose the mutants that CI runs: the same ones for the same commit, and mostly those of recently changed files."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Each mutant still fits the code and names an existing test. `make mutants` runs them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

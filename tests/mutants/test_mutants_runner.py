@@ -1,7 +1,5 @@
 """The runner counts a mutant as killed only if a test that otherwise passes has noticed the bug."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ A test that fails because the mutant uses an outdated name would fail whatever i
 Such a mutant is broken. A test's own bounded wait for a condition is a check like any other.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import StrEnum

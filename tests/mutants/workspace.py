@@ -4,8 +4,6 @@ Starting Python and importing libraries costs more than most tests. So each run 
 libraries but none of synod, and the copy keeps its bytecode from one run to the next.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """`synod.runtime.durable`: what it writes survives a power failure, wherever users keep their files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """Development works without the calls that macOS lacks; see `pretend/sitecustomize.py`. `steps` runs on the systems themselves."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

@@ -1,7 +1,5 @@
 """An emulator or a sandbox may refuse a call that synod can do without, or respond only in part. That must fail no work."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Real power cuts, which `make power-cuts` runs. The files are named `cuts_*.py`, so pytest collects them only by their path."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import tempfile

@@ -1,7 +1,5 @@
 """What a command has reported as done survives a power cut right after it."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """After a power cut under load, the same commands start the cell again. It has every acknowledged write, and its tokens grow."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

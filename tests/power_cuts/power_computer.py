@@ -1,7 +1,5 @@
 """A computer whose processes and disk lose their power together."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import subprocess

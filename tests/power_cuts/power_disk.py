@@ -10,8 +10,6 @@ reached the device, flushed or not. So the image is itself a file on a second fi
 Each loop device comes from `mount -o loop` on one of these two images, so the kernel frees the device with its mount.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

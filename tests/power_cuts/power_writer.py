@@ -7,8 +7,6 @@ Each line of the output is a JSON object. The first has the `stored` keys and a 
 an acknowledged `key`, or a `token` that the cell has granted.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Child processes are stopped in any state."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from pathlib import Path

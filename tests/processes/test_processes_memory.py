@@ -1,7 +1,5 @@
 """A memory limit is found in each layout of cgroups, and only the kernel's victim is said to have run out of memory."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Workers and callers of either release, as processes of `pool_program.py`, and a load whose totals must be exact."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

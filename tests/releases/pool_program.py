@@ -4,8 +4,6 @@ With the option `"handler": "remote"`, it sends a request for each line of its i
 with these operations, or with a single function if there are none. A handler notes its start in the file `runs`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -3,8 +3,6 @@
 That covers a certificate bundle, a user, the znodes of services, jobs, limits and settings, and the tables of `fenced`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

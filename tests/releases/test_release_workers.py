@@ -1,7 +1,5 @@
 """Workers and callers of the previous release work with those of this one, and are replaced one by one without a failed request."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 The link of the observer is cut and mended. It prints what the clients saw, as JSON: see `report`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

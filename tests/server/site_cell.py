@@ -1,7 +1,5 @@
 """Voters and edge sites as real servers in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -3,8 +3,6 @@
 io_uring is off here, because strace can delay or refuse only the system calls of a thread.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """A replica that meets a bug of its own stops, and restarts from its durable state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 

@@ -1,7 +1,5 @@
 """A call to a peer that dies at that very moment harms no other connection or file."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

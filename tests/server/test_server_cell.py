@@ -1,7 +1,5 @@
 """What users see when replicas fail: three real processes, each with a disk."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

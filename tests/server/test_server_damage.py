@@ -1,7 +1,5 @@
 """Damaged disks of real replicas: that of a minority is repaired, that of a majority is reported to the operator."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

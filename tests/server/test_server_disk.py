@@ -1,7 +1,5 @@
 """The disk thread with a full disk, and with snapshots beside the log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Log writes through io_uring: in order with the thread's jobs, and reported only when they are durable."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

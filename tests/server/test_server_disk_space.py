@@ -1,7 +1,5 @@
 """Low disk space is reported before the replica stops voting."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

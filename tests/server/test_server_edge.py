@@ -1,7 +1,5 @@
 """A site with an observer, whose link to the voters is cut, or long: docs/operations/edge-sites.md."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

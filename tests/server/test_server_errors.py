@@ -1,7 +1,5 @@
 """Mistakes of a user: each gives one sentence that names it and exit code 2, and loses nothing."""
 
-from __future__ import annotations
-
 import copy
 import ctypes
 import json

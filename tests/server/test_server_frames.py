@@ -1,7 +1,5 @@
 """Malformed input ends its own connection and is logged once; other clients are not affected."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

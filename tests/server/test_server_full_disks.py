@@ -1,7 +1,5 @@
 """Real full disks: a cell without room on a majority of replicas serves reads, refuses writes, and recovers."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """A cell on three hosts, whose replicas listen on all addresses and know each other by name."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

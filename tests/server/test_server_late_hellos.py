@@ -1,7 +1,5 @@
 """Two replicas whose hellos arrive late, while another connection is open and clients write."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import struct

@@ -1,7 +1,5 @@
 """A replica also dials peers with higher ids when it needs them: docs/internals/decisions/membership.md."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A replica whose data directory is lost while it runs stops voting, and saves every acknowledged write from memory."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """Metrics and status tables: each is documented, and reports what has happened."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

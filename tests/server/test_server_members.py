@@ -1,7 +1,5 @@
 """Membership changes under load, with real processes and disks and the operator's commands."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The memory that a replica keeps free for a peer's snapshot is what loading that snapshot takes."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """A connection in memory gives a replica the guarantees of TCP, and shares the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Compiled and pure replicas work together in one cell."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

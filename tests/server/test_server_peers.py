@@ -1,7 +1,5 @@
 """Connections between replicas: dialling, hellos, and lost connections."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Pings are processed in batches."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 

@@ -1,7 +1,5 @@
 """Free ports for servers that are started together."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

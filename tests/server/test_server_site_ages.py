@@ -1,7 +1,5 @@
 """Operators see each edge site with a true bound on its age, and no site counts as a replica that is down."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What the certificate of an edge site is good for. Voters and sites are real servers in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """A restarted replica does not keep the log that it has read at startup in memory."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 

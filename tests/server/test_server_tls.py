@@ -1,7 +1,5 @@
 """TLS between replicas and with clients: a real server, and peers that the tests simulate."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

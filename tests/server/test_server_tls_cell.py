@@ -1,7 +1,5 @@
 """A cell of three real processes with TLS, and the common clients."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

@@ -1,7 +1,5 @@
 """The TLS layer between a transport and a connection, tested in memory without sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import ssl

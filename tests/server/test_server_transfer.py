@@ -1,7 +1,5 @@
 """A real replica takes over a peer's snapshot: its disk thread, its files and its second connection."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """A turn of the host, and when it lets other processes of the machine run first."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from unittest.mock import Mock

@@ -4,8 +4,6 @@ Its argument is the line that makes the configs safe. Replicas listen on all add
 namespaces and the names go with this process.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Connections to a real server with TLS, and the certificates that it presents."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """Two TLS layers that are connected in memory, without sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

@@ -4,8 +4,6 @@ It needs Linux and HAProxy. The exit code is 0 if nothing grows, 1 if something 
 could not run. To test a release, put its source in PYTHONPATH.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

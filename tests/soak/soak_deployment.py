@@ -5,8 +5,6 @@ reloaded, so that the instance of the first one can age. Two more workers run a 
 them for each round.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

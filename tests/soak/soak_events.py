@@ -1,7 +1,5 @@
 """One round of the soak test: the events that a deployment meets again and again. None of them may leave anything behind."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import signal

@@ -4,8 +4,6 @@ The first two fifths of the rounds warm up, and each of the other fifths has a f
 its floor rises by more than its allowance twice. A peak or a single step, such as a table that has doubled, is no growth.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 # Each allowance is at least twice the largest repeated rise in the run of docs/internals/evidence.md, or in any beginning of that run.

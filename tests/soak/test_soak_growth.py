@@ -1,7 +1,5 @@
 """The soak test fails for a figure that keeps growing, and only for that."""
 
-from __future__ import annotations
-
 import pytest
 from soak_growth import ALLOWANCES, allowance, grows
 

@@ -1,7 +1,5 @@
 """What a program that uses OpenTelemetry learns from synod, and that others pay nothing for it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

@@ -3,8 +3,6 @@
 The expected bytes are written by hand, from the protocol's documents.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from _cases import in_one_test

@@ -1,7 +1,5 @@
 """Any input is decoded to a value or raises RemoteProtocolError, and no byte after the frame is read."""
 
-from __future__ import annotations
-
 import contextlib
 
 import hypothesis

@@ -1,7 +1,5 @@
 """Requests and replies with their exact bytes."""
 
-from __future__ import annotations
-
 from synod import wire
 
 STAT = wire.Stat(1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11)

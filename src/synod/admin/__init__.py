@@ -8,8 +8,6 @@ _client       the operations of the admin port
 findings      what is wrong with a cell; importing this package does not load it
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ._endpoint import REFUSALS, RefusedByCell, ReplicaEndpoint

@@ -5,8 +5,6 @@ environment configures. They raise one of `REQUEST_ERRORS` if no complete and va
 `OutcomeUnknown` instead, because the replica may have carried it out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Where an operator's request goes, and how a cell refuses one."""
 
-from __future__ import annotations
-
 import ssl
 from dataclasses import dataclass
 from typing import Final

@@ -3,8 +3,6 @@
 Most commands need this, so it is kept apart from the rules in `synod.admin.findings`, which would slow down their start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

@@ -1,7 +1,5 @@
 """Which members are unresponsive, according to the others. A connection alone says little: a process that hangs stays connected."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, TypedDict
 

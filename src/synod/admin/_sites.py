@@ -1,7 +1,5 @@
 """Combines what the replicas report about the edge sites, and names each site's state."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Final, Literal

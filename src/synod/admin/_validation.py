@@ -4,8 +4,6 @@ The document itself is never changed: unknown keys pass, and a missing field get
 longer to import than most commands take to run.
 """
 
-from __future__ import annotations
-
 from types import UnionType
 from typing import Any, NotRequired, TypeVar, Union, cast, get_args, get_origin, is_typeddict
 

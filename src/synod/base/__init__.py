@@ -5,8 +5,6 @@ This package imports no other part of synod and does no I/O. Start with `_types`
 Only the exceptions are public API. The other exports, and those of `_internal`, serve synod's own packages.
 """
 
-from __future__ import annotations
-
 from ._address import Address, host_of, is_host, is_ip_address, is_loopback, parse_address, split_address
 from ._change import is_change
 from ._configuration import (

@@ -5,8 +5,6 @@ therefore marks whatever grows with the data. A process that only runs a replica
 In any other process, a mark has no effect. It never changes what the core computes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from gc import is_tracked
 

@@ -1,7 +1,5 @@
 """Network addresses: the `Address` type, the `host:port` syntax, and checks of hosts. Nothing here queries DNS."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Distinguishes a membership change from a batch of commands. Compiled, because it runs for the value of every log slot."""
 
-from __future__ import annotations
-
 from typing import Final
 
 CHANGE_MARK: Final = 0xFE

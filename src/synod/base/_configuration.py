@@ -9,8 +9,6 @@ Each later configuration comes from a chosen `Change`, which is the whole value 
 change.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Reports whether this is a compiled build. Either all hot modules are compiled with mypyc, or none is."""
 
-from __future__ import annotations
-
 from synod.base import _invariant
 
 

@@ -27,8 +27,6 @@ The error numbers are ZooKeeper's, so that every client of that protocol underst
 The first line of a numbered error's docstring is its default message (see `error_for_code`), so users see a change to it.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar, Final
 
 

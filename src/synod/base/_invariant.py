@@ -4,8 +4,6 @@ It runs about a dozen times in every step of the core, so it is compiled. It has
 are not.
 """
 
-from __future__ import annotations
-
 from ._errors import InvariantViolation
 
 

@@ -1,7 +1,5 @@
 """Holds a mutex safely in a program whose signal handlers may raise exceptions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol, TypeVar
 

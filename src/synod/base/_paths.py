@@ -3,8 +3,6 @@
 They are stored in the cell, so they must never change. All paths are relative to the client's chroot.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import quote

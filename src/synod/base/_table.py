@@ -1,7 +1,5 @@
 """Aligns tables for a terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from unicodedata import east_asian_width
 

@@ -6,8 +6,6 @@ Other packages call `measure` and `span` and never import OpenTelemetry. If the 
 Hot paths inline that comparison: `if hook.sink is not None: hook.sink.measure(...)`.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from contextlib import AbstractContextManager

@@ -4,8 +4,6 @@ Operators read and edit these files, so the writer supports comments, which TOML
 only what a config contains: scalars, lists of scalars, and one level of tables.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple

@@ -6,8 +6,6 @@ So a negative version is an ordinary one, and only equality says anything about 
 writes, so it is compiled.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _INT32_HALF: Final = 1 << 31

@@ -8,8 +8,6 @@ is the directory that `synod init` creates, with a cell's certificate authority 
 Using certificates needs only Python's `ssl`. `issue` and `self_signed` import the `cryptography` package when they are called.
 """
 
-from __future__ import annotations
-
 from synod.runtime.durable import inherit, write_file
 
 from ._bundle import (

@@ -1,7 +1,5 @@
 """The error that this package raises."""
 
-from __future__ import annotations
-
 from synod.base import ConfigError
 
 

@@ -1,7 +1,5 @@
 """Translates OpenSSL's handshake errors into messages that state the problem and how to fix it."""
 
-from __future__ import annotations
-
 import ssl
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Reads certificates and keys, and loads them into TLS contexts, with a helpful error for each mistake."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from pathlib import Path

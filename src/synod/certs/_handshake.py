@@ -1,7 +1,5 @@
 """Runs a TLS handshake in memory, to find out in advance whether two machines would accept each other."""
 
-from __future__ import annotations
-
 import ssl
 from typing import Final
 

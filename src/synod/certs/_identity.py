@@ -1,7 +1,5 @@
 """Loads and validates a replica's certificate, key and CA, and creates the TLS contexts for its connections."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from collections.abc import Mapping

@@ -4,8 +4,6 @@
 and replicas and clients only use certificates, for which Python's `ssl` is enough.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

@@ -8,8 +8,6 @@ Certificates of machines are valid from 1970 and never expire, so no clock can s
 little, because these keys are stored next to the secret that can issue new ones. Rotating the secret revokes them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

@@ -1,7 +1,5 @@
 """The TLS context of a client: it verifies the replica's host name, and presents the user's certificate if there is one."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from datetime import datetime

@@ -5,8 +5,6 @@ or has a damaged marker. So they get only the blocks that are found here, and `w
 still has a part of a certificate.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import ssl

@@ -16,8 +16,6 @@ every machine that this cell is the later one: see `is_superseded`.
 No message of this module contains any part of a secret, or of a text that may be one.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -4,8 +4,6 @@ The ids of removed sites are used again, so the certificate also names the incar
 so no version of synod takes it for another replica's, and versions without edge sites refuse it as a peer.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

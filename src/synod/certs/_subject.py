@@ -6,8 +6,6 @@ parses the DER encoding itself.
 Ref: RFC 2253, and `X500Principal.getName()` for the details that it leaves open.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Builds and signs X.509 certificates. It imports `cryptography`, so import it lazily."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime

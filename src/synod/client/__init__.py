@@ -6,8 +6,6 @@ To follow a request, read `_cell`, `connection/_driver` and `protocol/_session`.
 Every export is public API, and is in the manual. Share a new helper with other packages through `_internal` instead.
 """
 
-from __future__ import annotations
-
 from synod.wire import (
     ACL,
     CREATOR_ACL,

@@ -11,8 +11,6 @@ every client may read, whatever its rights and its chroot. Two of its fields hol
 A user with limited rights may not watch the children of that znode. So callers poll, as `http.serving._secret_renewal` does.
 """
 
-from __future__ import annotations
-
 from synod.base import NoNode
 from synod.wire import Exists, Stat, take_stat
 

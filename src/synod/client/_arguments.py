@@ -4,8 +4,6 @@ An invalid argument is rejected by the call that receives it. Otherwise it would
 stored in the cell.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Iterable

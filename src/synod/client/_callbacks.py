@@ -1,7 +1,5 @@
 """Call the user's listeners and watchers, and report their errors."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`connect`, which creates a `Cell`."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable
 from typing import Literal

@@ -1,7 +1,5 @@
 """`Unavailable`, the only error that originates in the client. The other errors are in `synod.base`."""
 
-from __future__ import annotations
-
 from synod.base import NotApplied
 
 

@@ -10,8 +10,6 @@ With both, the events of the included writes arrive before the barrier ends.
 `Cell.sync` waits for the leader on both kinds of client, because an edge site's writes need that.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from synod.base import NoAuth

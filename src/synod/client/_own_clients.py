@@ -4,7 +4,6 @@ Programs need none of this, so these are functions and not methods of `Cell`.
 """
 
 # ruff: noqa: SLF001 - a public method of `Cell` for each of these would be part of its API
-from __future__ import annotations
 
 import contextlib
 import copy

@@ -4,8 +4,6 @@ A recursive watch ends with its connection, and the protocol cannot tell it what
 `missed_events` finds that out with ordinary watches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from synod.base import SessionExpired

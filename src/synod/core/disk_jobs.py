@@ -16,8 +16,6 @@ A full disk never fails a snapshot job: the snapshot is deleted, and the replica
 `StorageError` propagates, and the host must stop the replica.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterator
 from itertools import chain

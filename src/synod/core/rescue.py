@@ -18,8 +18,6 @@ The highest position has every acknowledged write if all disks are read, and if 
 its followers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, cast

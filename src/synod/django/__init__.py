@@ -14,6 +14,4 @@ The module `sessions` is a session engine, which also works without this applica
 The package is not in `integrations`, because Django finds an application by its folder.
 """
 
-from __future__ import annotations
-
 __all__: list[str] = []

@@ -5,8 +5,6 @@ something is missing. It checks again once it holds the lock, because another in
 meantime.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The name of a Django project, which its instances share in the cell."""
 
-from __future__ import annotations
-
 from django.conf import settings
 
 

@@ -3,8 +3,6 @@
 All of synod reads environment variables, so the settings are exported as such. A variable that is already set wins.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Final

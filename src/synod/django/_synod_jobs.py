@@ -4,8 +4,6 @@ The jobs are the decorated functions in the module `jobs` of each installed appl
 process, because WSGI servers start and stop their workers at any time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any

@@ -1,7 +1,5 @@
 """Tells Django the name of the application; its own guess would be `django`."""
 
-from __future__ import annotations
-
 from types import ModuleType
 from typing import Final
 

@@ -8,8 +8,6 @@ Other requests may save a session between its load and its save. So a save is a 
 began with, the data that it has now, and the stored data. For each member, the last write wins.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from importlib import import_module
 from typing import Any, Final, NamedTuple

@@ -5,8 +5,6 @@ znode, so a `decode` raises nothing but `ValueError`, or returns None where it s
 A record that never leaves one module, such as the ledger of a rate limit, is defined in that module.
 """
 
-from __future__ import annotations
-
 from ._failing_loop import FAILING_LOOP_PREFIX, FailingLoop
 from ._fields import NUMBER_MAX, TEXT_CHARS_MAX, compact_json, list_of, number_of, objects_of, read_object, text_of
 from ._origin import Origin

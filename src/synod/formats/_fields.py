@@ -1,7 +1,5 @@
 """Reads the fields of JSON objects that clients have written, which may hold anything."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final

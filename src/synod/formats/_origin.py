@@ -3,8 +3,6 @@
 A semaphore appends `-max` and its limit.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """ZooKeeper's format for the limits and the usage of a quota, such as `count=-1,bytes=-1=;countHardLimit=1000`."""
 
-from __future__ import annotations
-
 
 def limits_in(value: bytes | None) -> dict[bytes, int]:
     """The limits that a value names. Below 0 means none; what is no number is left out."""

@@ -4,8 +4,6 @@ A slash, a percent sign, a leading dot, white space and unprintable characters s
 and one component of a path, and stands for exactly one stored name. The dashboard's `names.js` follows the same rule.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import quote, unquote

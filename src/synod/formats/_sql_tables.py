@@ -5,8 +5,6 @@ not know. So in PostgreSQL, each table is the argument type of an empty function
 its error shows the function's name. A view would do that too, but programs that list tables would find the view.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

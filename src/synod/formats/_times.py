@@ -9,8 +9,6 @@ Only seconds have a fraction: `14.30` is 14:30 in much of Europe, and 14:18 in I
 used, because it takes that for 14:00:00.3, takes any character for the `T`, and differs between versions of Python.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Final

@@ -1,7 +1,5 @@
 """The report of a process whose machine has a wrong clock."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ._fields import TEXT_CHARS_MAX, compact_json, read_object, text_of

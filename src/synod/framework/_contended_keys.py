@@ -8,8 +8,6 @@ One pause of the database delays all transactions of a healthy key, too. So dela
 delays do not count while many other writes get their turn.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ Django keeps a connection for each thread, and checks it only when a request beg
 broken connection forever, such as after a restart of the database.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import inspect

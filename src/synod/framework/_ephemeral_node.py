@@ -8,8 +8,6 @@ Service registrations, the instances of a sharded service and the members of a j
 differ in how they name their znode and in how they treat errors.
 """
 
-from __future__ import annotations
-
 import abc
 import asyncio
 

@@ -1,7 +1,5 @@
 """Errors that `stores` or `distributed_system` raises, and that `service` must recognize without importing those packages."""
 
-from __future__ import annotations
-
 from synod.base import NotApplied, OutcomeUnknown, SynodError
 
 

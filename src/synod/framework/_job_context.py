@@ -1,7 +1,5 @@
 """What jobs and services know of each other. Neither package imports the other, so both use these context variables."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

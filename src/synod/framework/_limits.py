@@ -1,7 +1,5 @@
 """Limits that both a service and its callers need. A service does not import the balancer."""
 
-from __future__ import annotations
-
 from typing import Final
 
 ATTEMPTS_MAX: Final = 3

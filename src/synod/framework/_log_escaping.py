@@ -1,7 +1,5 @@
 """Escapes control characters in log messages that name a key or a path. Callers choose those, and could forge log lines."""
 
-from __future__ import annotations
-
 import functools
 import logging
 from typing import Final

@@ -1,7 +1,5 @@
 """Crosses from the event loop or the thread of a caller to the event loop of its instance."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import CancelledError

@@ -3,8 +3,6 @@
 Work is estimated in bytes of JSON to convert. A clock would make simulations differ from run to run.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence

@@ -3,8 +3,6 @@
 `asyncio.TaskGroup` does not suit such a caller, because it wraps an error in an `ExceptionGroup`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

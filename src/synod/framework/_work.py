@@ -5,8 +5,6 @@ would also repeat what a task has done before it, such as sending a mail. Jobs a
 module. Start with `checked_work`.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import OrderedDict
 from collections.abc import Iterator

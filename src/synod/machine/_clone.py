@@ -9,8 +9,6 @@ the entry resolves to this machine, or when the command restarts. A clone whose 
 loopback cannot reach its original, and is not detected.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

@@ -12,8 +12,6 @@ the instances keep running, and use the other replicas.
 secret. If the path, the list or the secret has changed since, it logs that the option has no effect.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

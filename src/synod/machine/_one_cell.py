@@ -21,8 +21,6 @@ a short list learns of a rival from the hellos that its replica rejects. No hell
 different ids, so a machine that sees a rival also introduces itself to that rival over HTTPS.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -11,8 +11,6 @@ The parent calls `tell_children`, which sets an environment variable, and an ins
 variable, because it may name any cell, and does not show that the parent supervises a replica of it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """What a command needs from the supervisor of its machine's replica."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

@@ -4,8 +4,6 @@ Its format is `synod-edge-site`, version 1; see docs/internals/formats.md. The c
 spelling, so the file survives other line endings and a byte order mark. It detects accidents, and is no signature.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from dataclasses import asdict, dataclass, field, fields

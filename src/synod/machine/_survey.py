@@ -1,7 +1,5 @@
 """Asks replicas over HTTPS, as an operator: for their status, for the members, and for a change of the members."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import queue

@@ -1,7 +1,5 @@
 """What a machine sees of its disk and of the other machines, and the step that it takes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Self

@@ -11,8 +11,6 @@ instances with `start_group`. The mechanisms depend on the system:
     pass a socket               a descriptor             `socket.share`
 """
 
-from __future__ import annotations
-
 from ._child import ChildProcess, stop_all
 from ._native import (
     GroupLeader,

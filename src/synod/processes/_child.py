@@ -1,7 +1,5 @@
 """Start, watch and stop a child process that must not outlive its parent."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

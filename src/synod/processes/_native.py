@@ -1,7 +1,5 @@
 """Chooses the mechanisms of this system."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final, TypeAlias
 

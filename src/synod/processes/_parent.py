@@ -6,8 +6,6 @@ On Linux, the kernel signals the child. On macOS, a thread in the child polls fo
 that run the `synod` command.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """How children are started and reached on Linux and macOS. `_windows` has the same names."""
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import os

@@ -4,8 +4,6 @@ Process 1 adopts every orphan, and an orphan stays a zombie until process 1 wait
 arbitrary children, because it would take the exit codes of its instances and its replica. It therefore moves to a child.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

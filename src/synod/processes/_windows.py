@@ -8,8 +8,6 @@ If the child owned the job object, it would have to notice the crash itself, and
 parent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

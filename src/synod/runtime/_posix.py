@@ -1,7 +1,5 @@
 """The side of `platform` for Linux and macOS. `_windows` has the same names."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

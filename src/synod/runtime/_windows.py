@@ -1,7 +1,5 @@
 """The side of `platform` for Windows. `_posix` says what each function does, and this module says why it differs."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

@@ -10,8 +10,6 @@ Further sockets are polled in groups. A cap of 512 connections would turn caller
 sockets that the application opens itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import selectors

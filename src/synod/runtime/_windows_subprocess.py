@@ -4,8 +4,6 @@ The real transport lives on a proactor loop in another thread. Its events are re
 application's commands are relayed back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

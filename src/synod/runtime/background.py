@@ -4,8 +4,6 @@ asyncio logs a task's exception only when the task is collected. An owner keeps 
 that report off. All records go to one logger, and a test fails if it causes one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial

@@ -4,8 +4,6 @@ A busy event loop reads a request, and the end of its connection, long after the
 On other systems, only what the loop has seen counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import struct

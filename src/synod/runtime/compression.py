@@ -1,7 +1,5 @@
 """Decompresses gzip, bzip2 and xz with the standard library. The content decides, because a pipe has no file name."""
 
-from __future__ import annotations
-
 import importlib
 import io
 import zlib

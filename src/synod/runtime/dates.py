@@ -1,7 +1,5 @@
 """Converts timestamps without the C library, which on Windows accepts only the years 1970 to 3000."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 

@@ -14,8 +14,6 @@ Outside `synod.core`, every file that must survive a power failure is written th
 tests/platforms/test_durable_files.py checks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Tells whether another process watches a directory for changes, as a reloader does."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from pathlib import Path

@@ -4,8 +4,6 @@ A wrong path may name a database dump, a device or a pipe that never ends. Every
 stops at the limit. docs/reference/limits.md lists the limits.
 """
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from typing import IO, Any, Final

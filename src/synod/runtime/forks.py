@@ -7,8 +7,6 @@ Code whose state has a reset therefore calls `notice_fork` first:
 - before it adds to that state, or else a later reset would take away what belongs to the child.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Recognizes a full disk, which must not be mistaken for a damaged one: its cure is to free space, and to keep the data."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from typing import Final

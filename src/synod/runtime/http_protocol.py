@@ -5,8 +5,6 @@ megabytes thus blocks the event loop for seconds, which costs a replica its lead
 queues any number of pipelined requests, and waits for the end of the headers forever.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from typing import Any, ClassVar, Final

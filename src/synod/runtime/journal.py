@@ -5,8 +5,6 @@ is an entry of its own. systemd puts the device and inode of the journal's strea
 goes to a pipe or a file inherits the variable too, so only a stream that matches it gets prefixes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """The calls of Windows that Python does not offer. Each raises `OSError` if it fails."""
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID

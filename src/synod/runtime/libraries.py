@@ -11,8 +11,6 @@ gone, the message names the library, its version and a way out:
 `tests/dependencies/private_uses.toml` lists all such uses with their tests.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import importlib

@@ -1,7 +1,5 @@
 """The connections of a listener that have not reached their protocol yet."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Final

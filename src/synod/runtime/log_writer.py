@@ -18,8 +18,6 @@ thread then looks stalled although the log is fine. So an instance has three mor
    expired, so `_LoopDelays` limits the waits within one step of the loop.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import logging

@@ -14,8 +14,6 @@ At `memory.high` (systemd's `MemoryHigh=`), the kernel kills nothing, but stalls
 Nothing here raises. On other systems, and if the files cannot be read, there is no limit and no kill.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@ A coroutine is always true, and its type cannot be subclassed. So both the funct
 `__class__` is that of the original, because frameworks ask `inspect` whether to await a call or to run it in a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

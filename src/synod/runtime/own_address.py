@@ -5,8 +5,6 @@ The usual shortcuts are wrong on common servers. Debian resolves a machine's own
 which sends nothing. Its functions block while they resolve names.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import logging

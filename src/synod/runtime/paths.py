@@ -4,8 +4,6 @@
 failing disk, would then look empty, and synod would advise formatting it. These functions raise `OSError` instead.
 """
 
-from __future__ import annotations
-
 import errno
 import stat
 from pathlib import Path

@@ -17,8 +17,6 @@ use a call if it exists, and otherwise do without. That lets the tests take the 
 Only cheap parts of the standard library are imported.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

@@ -3,8 +3,6 @@
 Each lookup has a thread of its own. With the event loop's pool, a name server that hangs would delay the end of the program.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Asks Linux which account owns a TCP socket of this network namespace. sock_diag(7) and netlink(7) have the messages."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -14,8 +14,6 @@ Only the registered variables are passed on, because those of a framework may st
 process or interpreter gets none, and neither does a `threading.Thread`, which may serve other code long after its starter.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable, Hashable, Sequence

@@ -3,8 +3,6 @@
 They are checked on import, so that a process fails at startup instead of serving without its limits or its graceful shutdown.
 """
 
-from __future__ import annotations
-
 from uvicorn import Config, Server
 
 from .libraries import private_imports, require, require_fields

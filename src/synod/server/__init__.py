@@ -13,8 +13,6 @@ with `_host`. From the outside in:
 Third-party packages are imported lazily, so that a replica starts quickly.
 """
 
-from __future__ import annotations
-
 from ._config import Config, Limits, apply_override, config_keys, load_config, parse_config
 from ._config_help import CONFIG_HELP
 from ._disk_space import disk_space

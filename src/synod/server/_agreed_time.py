@@ -10,8 +10,6 @@ Every replica asks every voter, so a new leader needs no handover. The core neve
 A time is kept as its *offset* from this machine's boot clock, which nobody can set. So it advances between two responses.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The table of a replica's client connections, which enforces the connection limits and the handshake timeout."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from synod.core.replica import Connection

@@ -4,8 +4,6 @@ A client that reads slowly gets backpressure: the core delays its reads. A clien
 that the memory for responses stays bounded.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final, Protocol, cast

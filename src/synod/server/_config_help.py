@@ -1,7 +1,5 @@
 """What the keys of a replica's config mean, for `synod serve --help` and the manual. `_config` has the defaults and bounds."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _IDENTITY: Final = {

@@ -1,7 +1,5 @@
 """Caps the number of clients below the open-file limit, because a replica that cannot open its log files must stop."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

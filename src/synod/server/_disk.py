@@ -15,8 +15,6 @@ hung disk.
 Files in memory never block, so they need no thread: the event loop can run each job when it is submitted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import queue

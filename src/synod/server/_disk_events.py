@@ -3,8 +3,6 @@
 It is not in `_disk`, which is compiled: mypyc would turn it into a native trait, and its base class is interpreted.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from synod.core.disk_jobs import JobResults

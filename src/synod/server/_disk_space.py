@@ -1,7 +1,5 @@
 """The free space on a replica's disk. The log, the finding and the alert all use the threshold that is chosen here."""
 
-from __future__ import annotations
-
 import shutil
 from typing import Final, NamedTuple
 

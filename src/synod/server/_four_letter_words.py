@@ -8,8 +8,6 @@ Differs: there are no trace masks, and counters cannot be reset. `cons` shows Zo
 connection's latency, because a replica measures latency only across all connections.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import platform

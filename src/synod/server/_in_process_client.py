@@ -4,8 +4,6 @@ It connects in memory with an operator's permissions, makes its change, and clos
 same path through the core as any other client's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

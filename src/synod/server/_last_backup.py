@@ -3,8 +3,6 @@
 `synod backup` causes the record, because only the command knows that the file was verified and stored.
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any, Final
 

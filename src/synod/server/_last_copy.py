@@ -5,8 +5,6 @@ it always saves. The backup goes into the data directory: a service may be unabl
 --from-dir` looks there, and a directory that is not empty is never formatted for a new cell.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

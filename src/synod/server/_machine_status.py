@@ -1,7 +1,5 @@
 """What a replica knows about its machine with `--join`: whether it could create a second cell, its backups, and its application."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

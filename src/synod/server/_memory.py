@@ -7,8 +7,6 @@ The need is estimated from the tree. The resident memory would not do: it includ
 an earlier catch-up has left to the allocator.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import is_compiled

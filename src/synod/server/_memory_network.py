@@ -8,8 +8,6 @@ There is no flow control, because a replica never pauses reading from a peer, an
 replica that lags requests each part of a log or snapshot, which limits the bytes in flight.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

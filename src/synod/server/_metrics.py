@@ -4,8 +4,6 @@
 in the replicated log. `Measures` holds the values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Literal
 

@@ -6,8 +6,6 @@ next status. A hello that newer messages have overtaken looks like a rolled-back
 only reported if the peer stays away, because a healthy peer reconnects and a rolled-back one stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

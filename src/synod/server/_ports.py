@@ -1,7 +1,5 @@
 """Find free ports for servers that are started together on one machine: `synod up`, the demo, a cell in one process."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import socket

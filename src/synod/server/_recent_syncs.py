@@ -1,7 +1,5 @@
 """How fast the disk has been lately. The histograms in `_metrics` count from the start, which hides a disk that has become slow."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from typing import Final

@@ -17,8 +17,6 @@ are deleted first. Inputs are written but not synced, so the end may be missing 
 a torn end, and reports that.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import json

@@ -7,8 +7,6 @@ If a change needs a restart, such as adding `tls` to a plaintext replica, the lo
 replica that runs in a terminal, which exits when that terminal is closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

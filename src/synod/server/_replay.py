@@ -3,8 +3,6 @@
 `_recorder` explains the recordings. Read `replay` first.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import sys

@@ -5,8 +5,6 @@ each certificate identifies the cell and the replica, and must match exactly. Th
 its hello, and the accepting side checks it before reading that hello.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math

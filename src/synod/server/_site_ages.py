@@ -13,8 +13,6 @@ minus that age, however long either message took, and whatever the site's clock 
 Only sites are asked, and every version that can be a site responds. The core never sees these messages, and nothing is stored.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -8,8 +8,6 @@
 So a removal has only peer connections to close, and needs no list of revoked certificates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

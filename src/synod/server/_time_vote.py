@@ -13,8 +13,6 @@ This is not the *cell time* of sessions and lifetimes, which only measures durat
 time for its safety. This module does no I/O; `_agreed_time` asks the voters. All times are milliseconds since 1970.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import median_low
 

@@ -9,8 +9,6 @@ A handshake takes about 2 ms of CPU time, or 5 ms if OpenSSL is configured to pr
 clients that connect at the same time therefore wait for seconds, but are not disconnected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

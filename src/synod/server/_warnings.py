@@ -1,7 +1,5 @@
 """Warnings about risks to a cell that currently works. They are logged once a day, and shown by `synod status`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -3,8 +3,6 @@
 Each connect calls `find_telemetry`. `_metrics` lists the metrics, and `_opentelemetry` records them.
 """
 
-from __future__ import annotations
-
 from ._detection import find_telemetry
 
 __all__ = ["find_telemetry"]

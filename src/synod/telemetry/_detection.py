@@ -1,7 +1,5 @@
 """Makes OpenTelemetry the sink of `synod.base`, without loading it for a program that does not use it."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 

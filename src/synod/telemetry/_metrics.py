@@ -4,8 +4,6 @@ To keep cardinality low, no attribute contains a key or an ID. `once` and `leade
 own. Individual client operations have no spans, because they are frequent, and a span costs far more than a metric.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal, NamedTuple
 
 

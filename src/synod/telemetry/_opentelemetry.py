@@ -6,8 +6,6 @@ Metrics are not skipped while no SDK is configured, because only the provider's 
 the API, and thereby turns them on.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping

@@ -9,8 +9,6 @@ A replica speaks this protocol because clients for it exist in every common lang
 connection, on which requests are pipelined and stay in order.
 """
 
-from __future__ import annotations
-
 from ._codes import (
     CREATE_CONTAINER,
     CREATE_EPHEMERAL,

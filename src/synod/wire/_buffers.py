@@ -1,7 +1,5 @@
 """Converts the buffers that callers pass into `bytes`, the only kind that compiled code accepts."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 Buffer: TypeAlias = bytes | bytearray | memoryview

@@ -3,8 +3,6 @@
 Ref: Apache ZooKeeper 3.8, `zookeeper.jute`, `ZooDefs`, `KeeperException`, `Watcher`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 OP_NOTIFICATION: Final = 0

@@ -11,8 +11,6 @@ The reply is that of the inner operation, with the xid of the outer request.
 Ref: TLV with a critical bit, as in RFC 5246 s7.4.1.4 and later. Old replicas reject options that they cannot honor.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Splits a byte stream into frames. A frame is a 4-byte length followed by that many bytes."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

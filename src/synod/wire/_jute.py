@@ -7,8 +7,6 @@ The compiled build enforces an annotation such as `int` or `bytes` at run time, 
 reach these functions, so their parameters have wider types, and both builds accept the same values.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import UserString
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Validates znode paths. Ref: Apache ZooKeeper 3.8, `PathUtils.validatePath`."""
 
-from __future__ import annotations
-
 from synod.base import BadArguments, shortened
 
 

@@ -3,8 +3,6 @@
 The body is valid only if `err` is 0. The body of a multi has an error code for each operation.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@
 The records of a multi are here too, since its operations are requests.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """The records that requests and replies share: Stat, ACL, watch events."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """A healthy cell as `synod doctor` observes it, which a test then spoils."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from _statuses import status_with

@@ -1,7 +1,5 @@
 """`synod doctor` and the dashboard find the faults of real replicas, which run in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """`synod doctor` names the commands that could split a cell or roll it back, and a second cell."""
 
-from __future__ import annotations
-
 from admin.findings.findings_observed import Cell, advice, found
 
 

@@ -1,7 +1,5 @@
 """The doctor reports the workers that fail or that callers cannot reach, and raises no alarm outside the firewall."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

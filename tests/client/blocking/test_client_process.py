@@ -1,7 +1,5 @@
 """`synod.process_cell()`: one client for all threads of a process, and another one in each child."""
 
-from __future__ import annotations
-
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor

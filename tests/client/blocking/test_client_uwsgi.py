@@ -1,7 +1,5 @@
 """Each worker of a real uWSGI gets its own clients, and settings that endanger a session get a warning."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

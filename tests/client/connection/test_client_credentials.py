@@ -1,7 +1,5 @@
 """The cell and the login of a client: from arguments, else from variables, else from `client.toml`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """A login or variable that a failed template has left empty is an error, never a silent fallback to another cell."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import make_dataclass
 

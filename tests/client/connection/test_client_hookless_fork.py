@@ -3,8 +3,6 @@
 The programs keep Python's own hooks. Without those, a child can hang if another thread was running at the fork.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """`SYNOD_CELL=local`: every API of a process shares one cell, whose sessions outlast a pause in a debugger."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

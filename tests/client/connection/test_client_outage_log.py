@@ -1,7 +1,5 @@
 """A process says once that it has lost its cell, and once that the cell is back."""
 
-from __future__ import annotations
-
 from _waiting import wait_for
 from synod.base import Address
 from synod.client.connection import _outage

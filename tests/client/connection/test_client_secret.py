@@ -1,7 +1,5 @@
 """The cell's secret as a client's login, and the replica that a client prefers. No test here opens a connection."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A client over TLS receives responses of any size, without the large allocation for each record that fragments its heap."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tracemalloc

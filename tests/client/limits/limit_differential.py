@@ -3,8 +3,6 @@
 `cd tests; python -m client.limits.limit_differential 0 200` runs seeds by hand, and prints the mean share of false refusals.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -3,8 +3,6 @@
 `cd tests; python -m client.limits.limit_world 0 200` runs seeds by hand and prints those that fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

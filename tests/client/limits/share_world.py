@@ -1,7 +1,5 @@
 """Copies that divide a limit without sockets, with clocks of their own, and a judge for every permit that they take."""
 
-from __future__ import annotations
-
 from synod.client.limits._ledger import Ledger, Mark
 from synod.client.limits._shares import Demand, Share
 

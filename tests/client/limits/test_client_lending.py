@@ -1,7 +1,5 @@
 """Loans never let the copies of a limit take more than `rate * T + burst`. The judge of `World` checks each permit."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Limits over all copies: what callers see. `test_client_shares` has the division, and `limit_world` the faults."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """A rate limit against an exact token bucket: below its rate it refuses no more calls, and it never grants more."""
 
-from __future__ import annotations
-
 from statistics import mean
 
 import pytest

@@ -1,7 +1,5 @@
 """Rate limits for each user, in virtual time: they are exact, they can change, and they leave nothing behind."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Copies that divide a limit: what they take together, and how fairly, without sockets and with clocks of their own."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 `cd tests; python -m client.locks.claims_world 0 500` runs seeds by hand and prints those that fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,7 +1,5 @@
 """A lost lock does not swallow a cancellation that was requested in the same turn of the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

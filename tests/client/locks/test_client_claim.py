@@ -1,7 +1,5 @@
 """A claim: each tick of a job is given to one client, and the cell keeps what became of it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

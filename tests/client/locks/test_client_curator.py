@@ -1,7 +1,5 @@
 """A lock is refused beside the contenders of other libraries, which would not wait for it."""
 
-from __future__ import annotations
-
 import uuid
 
 import pytest

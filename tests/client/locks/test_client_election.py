@@ -1,7 +1,5 @@
 """Elections: there is one leader at a time, and it stops before the next one begins."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Fenced locks: one holder, rising tokens, the order of arrival, no znodes left behind, and no silent loss."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

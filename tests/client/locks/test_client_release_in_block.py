@@ -1,7 +1,5 @@
 """A block that releases its lock is still told that the lock was lost."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

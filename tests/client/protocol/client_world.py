@@ -1,7 +1,5 @@
 """A session with a clock that only the test advances, and with the test as its server."""
 
-from __future__ import annotations
-
 import random
 
 from synod import wire

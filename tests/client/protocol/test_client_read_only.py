@@ -1,7 +1,5 @@
 """A client that only reads: `synod.connect(..., read_only=True)`."""
 
-from __future__ import annotations
-
 import pytest
 
 import synod

@@ -1,7 +1,5 @@
 """The sans-IO session alone, with a manual clock and the test as the cell."""
 
-from __future__ import annotations
-
 import pytest
 
 import synod.client.protocol._session as session_module

@@ -7,8 +7,6 @@ small.
 `python tests/client/recipes/recipes_world.py 0 500 [NAME...]` runs seeds by hand and prints those that fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Every public method refuses a wrong argument with a clear message, and changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime as dt
 import inspect

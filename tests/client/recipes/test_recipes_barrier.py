@@ -1,7 +1,5 @@
 """Barriers: no client passes too early, and none waits without end."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from functools import partial

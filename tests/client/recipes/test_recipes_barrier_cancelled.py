@@ -1,7 +1,5 @@
 """A member of a double barrier whose call is cut short: what it leaves in the background disturbs no later round."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

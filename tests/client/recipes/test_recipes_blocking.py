@@ -1,7 +1,5 @@
 """The recipes for threads, which keep the same promises as those for asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

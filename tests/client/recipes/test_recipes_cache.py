@@ -1,7 +1,5 @@
 """The cache: it shows the latest state soon after every change, also after a lost connection or session."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

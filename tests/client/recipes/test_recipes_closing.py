@@ -1,7 +1,5 @@
 """A call would hand out something of its session, and at each moment it is cancelled, or its client is ended."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

@@ -1,7 +1,5 @@
 """The counter: every change is applied exactly once, also when others change it at the same time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

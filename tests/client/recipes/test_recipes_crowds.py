@@ -1,7 +1,5 @@
 """Recipes with many concurrent callers: the number of requests for each caller does not grow with the crowd."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The guide has an example of each recipe, and states its limits. `tests/docs` runs the examples."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

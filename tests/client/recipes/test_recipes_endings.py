@@ -1,7 +1,5 @@
 """Releases that are completed after any error, lost claims, and the limit of watches."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Checks of tokens: no write of an earlier holder, no lost update, and no database that stays locked."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 

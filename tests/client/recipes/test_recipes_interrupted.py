@@ -1,7 +1,5 @@
 """Calls of recipes that are cancelled at any step, or time out: they end, and leave nothing behind."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The layout of kazoo: its clients and synod's can use the same lock, queue, barrier and counter."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -3,8 +3,6 @@
 Other clients must not wait for a program that knows of the loss, and must wait for one that may still work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """The queue: items come in order, to one consumer at a time, at least once, and exactly once if nothing fails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """Clients of one semaphore that pass different limits: no holder has more company than it allows."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

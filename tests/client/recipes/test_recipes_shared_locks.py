@@ -1,7 +1,5 @@
 """Locks that several clients may hold: readers-writer locks and semaphores."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Every recipe keeps its promise with all faults, cancellations, lost sessions and small limits."""
 
-from __future__ import annotations
-
 import pytest
 
 from client.recipes.recipes_world import STORIES, run_story

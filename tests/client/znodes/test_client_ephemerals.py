@@ -1,7 +1,5 @@
 """A call that creates ephemerals is cancelled, and its answer is lost: its znodes go, and those of other calls stay."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

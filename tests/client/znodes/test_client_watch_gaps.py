@@ -1,7 +1,5 @@
 """`Cell.watch` reports a gap when a znode was created and deleted between two reads, and only then."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

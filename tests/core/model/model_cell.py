@@ -12,8 +12,6 @@ These invariants must always hold:
 - once all intact replicas run and are connected, one leads, writes are chosen, and all catch up (`Cell.heal`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Converts a cell of the model to bytes quickly: most of a disk is zeros, and constant parts are stored once."""
 
-from __future__ import annotations
-
 import copyreg
 import hashlib
 import io

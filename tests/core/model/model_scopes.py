@@ -1,7 +1,5 @@
 """The scopes of the search. Each one is small enough to be searched completely, and combines certain events."""
 
-from __future__ import annotations
-
 from model_cell import Shape, Step
 from model_search import Scope, Way
 

@@ -5,8 +5,6 @@ states. Two states are equal when their `key` is. So a path to an error is one o
 random, and `shorten` removes steps that an error does not need.
 """
 
-from __future__ import annotations
-
 import functools
 import gc
 import random

@@ -3,8 +3,6 @@
 `model_cell` describes the model and its invariants, and `model_scopes` the scopes.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

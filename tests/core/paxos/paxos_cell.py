@@ -5,8 +5,6 @@ and time passes only in `advance`. Every message goes through the codec. All eve
 that the golden traces compare.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Iterable

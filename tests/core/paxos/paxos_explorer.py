@@ -10,8 +10,6 @@ with the real class and remembered; the states of the cell are then tuples of sm
 the same when everything in them is, down to the last field (`canonical`).
 """
 
-from __future__ import annotations
-
 import pickle
 from collections import deque
 from collections.abc import Collection, Hashable, Iterator

@@ -4,8 +4,6 @@ The large simulator in `synod.sim` runs whole replicas; this one runs only conse
 is small and quick to read.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from dataclasses import dataclass, field

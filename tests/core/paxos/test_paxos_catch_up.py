@@ -1,7 +1,5 @@
 """Which peer a replica asks for missing slots, and when: docs/reference/failure-modes.md, "Catching up". Each run is scripted."""
 
-from __future__ import annotations
-
 from paxos_cell import Cell
 
 from synod.core.paxos import Fetch, PaxosOptions, Slots

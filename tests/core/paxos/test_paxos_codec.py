@@ -1,7 +1,5 @@
 """Decoding gives back every message that was encoded, and refuses malformed bytes."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import pytest

@@ -1,7 +1,5 @@
 """How many slots a leader keeps in flight: one on a local network, more the farther its quorum is."""
 
-from __future__ import annotations
-
 import pytest
 
 from synod.base import MILLISECOND

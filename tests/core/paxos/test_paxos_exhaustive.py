@@ -4,8 +4,6 @@ A simulator tries some of the histories of a large world; here are all the histo
 are not empty is asserted as well: how many states there are, and how many different outcomes.
 """
 
-from __future__ import annotations
-
 import pytest
 from paxos_cell import configuration_of
 from paxos_explorer import ALL_VOTE, Explorer, Scope

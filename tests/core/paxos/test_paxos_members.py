@@ -3,8 +3,6 @@
 Ref: Lamport 2001 s3 (the members are part of the state, with alpha = 1); docs/internals/decisions/membership.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import combinations
 

@@ -1,7 +1,5 @@
 """Consensus in a hostile world: agreement, durability, linearizable read grants, and progress after healing."""
 
-from __future__ import annotations
-
 import pytest
 from paxos_world import Faults, run_seed
 

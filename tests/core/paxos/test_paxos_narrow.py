@@ -1,7 +1,5 @@
 """A replica behind a narrow link catches up while the others go on writing: docs/reference/failure-modes.md, "Catching up"."""
 
-from __future__ import annotations
-
 import pytest
 from paxos_world import Faults, World
 

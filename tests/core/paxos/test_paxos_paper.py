@@ -4,8 +4,6 @@ In the order of the protocol: what an acceptor promises, what a leader may concl
 read waits for, when a leader is replaced. Each test takes one sentence of the papers or of the module that it names.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import permutations
 

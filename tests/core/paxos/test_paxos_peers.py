@@ -1,7 +1,5 @@
 """The leader's view of its peers: how far each one lags, and for how long it has not answered."""
 
-from __future__ import annotations
-
 from paxos_cell import Cell
 
 from synod.base import SECOND

@@ -1,7 +1,5 @@
 """The arithmetic of quorums, compared with a model that enumerates all subsets."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """When a leader calls its cell read-only: a quorum answers, and for a while no quorum has had room to accept."""
 
-from __future__ import annotations
-
 from paxos_cell import Cell
 
 from synod.base import MILLISECOND, SECOND

@@ -1,7 +1,5 @@
 """A slot that a peer did not accept is sent to it again, even if the peer has accepted later ones."""
 
-from __future__ import annotations
-
 from paxos_cell import Cell
 
 from synod.base import SECOND

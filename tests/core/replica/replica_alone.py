@@ -1,7 +1,5 @@
 """A single replica with its disk in memory, for tests of one replica."""
 
-from __future__ import annotations
-
 import random
 
 from synod.base import Configuration, Micros

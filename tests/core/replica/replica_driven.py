@@ -1,7 +1,5 @@
 """One replica of three, whose clock, disk and peers the test controls."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

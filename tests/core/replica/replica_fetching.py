@@ -1,7 +1,5 @@
 """A replica that fetches a snapshot from its leader."""
 
-from __future__ import annotations
-
 from replica_driven import CELL, Driven, batch, hello
 
 from synod.base import Ballot, Entry, ReplicaId, Slot

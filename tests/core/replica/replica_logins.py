@@ -1,7 +1,5 @@
 """A single replica whose clients log in."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Frames of client requests, and the replica's replies to them."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 

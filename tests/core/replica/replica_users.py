@@ -1,7 +1,5 @@
 """A single replica with limited and unlimited users."""
 
-from __future__ import annotations
-
 from core.replica.replica_logins import Cell, auth
 from synod.core.replica import (
     BACKUP,

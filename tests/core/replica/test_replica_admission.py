@@ -1,7 +1,5 @@
 """After a start, a voter briefly lets its peers check its disk: docs/internals/decisions/membership.md."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from replica_driven import CELL, FIRST, Driven, entries, hello

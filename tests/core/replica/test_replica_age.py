@@ -1,7 +1,5 @@
 """How old a replica's state is at most: `replica/_age`."""
 
-from __future__ import annotations
-
 from synod.base import MILLISECOND, SECOND
 from synod.core.replica._age import StateAge
 

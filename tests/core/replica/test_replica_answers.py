@@ -1,7 +1,5 @@
 """Which requests a replica answers at once, delays or refuses. No limit may stop the service of a connection."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

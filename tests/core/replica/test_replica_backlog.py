@@ -1,7 +1,5 @@
 """A replica that applies more slowly than its peers: its memory is bounded, and its clients move."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 from replica_alone import started

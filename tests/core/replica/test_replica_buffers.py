@@ -1,7 +1,5 @@
 """Requests that have come and are not parsed yet: they stay unchanged, and delay no other client."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

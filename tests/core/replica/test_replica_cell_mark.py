@@ -1,7 +1,5 @@
 """A smaller, empty cell takes no client from the cell with the data: each row of the table in `replica/_cell_mark`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Cell time never runs ahead of real time, whichever leader proposed a batch: docs/internals/decisions/consensus.md."""
 
-from __future__ import annotations
-
 import struct
 
 from replica_alone import new_replica

@@ -1,7 +1,5 @@
 """Two replicas dial each other at once. One connection shows more and breaks, and then the other's hello arrives."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -3,8 +3,6 @@
 Three replicas run in virtual time. Links, disks and pauses follow a script or a seed.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

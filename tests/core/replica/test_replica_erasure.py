@@ -1,7 +1,5 @@
 """Timed snapshots at a start. `test_sim_erasure` checks what they erase."""
 
-from __future__ import annotations
-
 from replica_driven import Driven, entries
 
 from synod.core.replica import SnapshotWrite

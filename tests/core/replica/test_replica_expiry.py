@@ -1,7 +1,5 @@
 """Sessions end neither early nor long after their client: docs/internals/decisions/consensus.md."""
 
-from __future__ import annotations
-
 from replica_driven import Driven, hello
 
 from synod.base import MILLISECOND, SECOND, Ballot, Micros, ReplicaId

@@ -1,7 +1,5 @@
 """A replica whose disk holds nothing: the disk may be new, or it may have been emptied and have lost votes."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """When a leader delays the next slot, so that slots are full and a slower follower keeps up."""
 
-from __future__ import annotations
-
 from replica_alone import new_replica
 
 from synod.base import SECOND, Ballot, Configuration, Member, Micros

@@ -1,7 +1,5 @@
 """When a leader delays slots for clients that it has just answered: only after a trial has shown that it pays."""
 
-from __future__ import annotations
-
 import random
 from heapq import heapify, heappop, heappush
 

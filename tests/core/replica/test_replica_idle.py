@@ -1,7 +1,5 @@
 """Work that a replica finishes by itself when no requests come."""
 
-from __future__ import annotations
-
 import struct
 
 from replica_alone import new_replica

@@ -1,7 +1,5 @@
 """Sessions of living clients outlive their leaders, and those of dead clients do not: docs/reference/failure-modes.md, sessions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import pytest

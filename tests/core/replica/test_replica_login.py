@@ -1,7 +1,5 @@
 """Which clients may send requests where a login is required, and which pass every access list."""
 
-from __future__ import annotations
-
 import secrets
 import struct
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A replica that starts with a long log reads it in pieces, and behaves as if it had loaded all of it."""
 
-from __future__ import annotations
-
 import tracemalloc
 from dataclasses import replace
 

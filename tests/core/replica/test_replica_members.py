@@ -1,7 +1,5 @@
 """Which peers are accepted, and whose votes count, while the members change."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A session that is attached to another connection: what happens to the connection that had it."""
 
-from __future__ import annotations
-
 import pytest
 from replica_alone import started
 

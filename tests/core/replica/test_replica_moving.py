@@ -3,8 +3,6 @@
 These take the zxid of an answer or event for what they have seen, and set their watches again from there. The C client
 uses every answer and event, the Java client every answer but those to pings and credentials."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """The groups that an origin has sent or not, and the requests that wait at a leader."""
 
-from __future__ import annotations
-
 import struct
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """A snapshot that is due at a start covers the whole log and has no pauses, so that a short process can finish it."""
 
-from __future__ import annotations
-
 from replica_driven import Driven, entries
 
 from synod.base import SECOND

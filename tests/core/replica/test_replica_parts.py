@@ -1,7 +1,5 @@
 """Small parts of a replica: comparing digests, noticing rolled-back disks, fetching snapshots."""
 
-from __future__ import annotations
-
 import pytest
 
 from synod.base import Ballot

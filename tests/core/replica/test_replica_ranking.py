@@ -1,7 +1,5 @@
 """Random Paxos histories with many deposed leaders: the survivor with the highest position has every acknowledged write."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

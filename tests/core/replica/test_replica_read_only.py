@@ -1,7 +1,5 @@
 """Read-only sessions, which one replica holds and its cell does not know: `replica/_read_only`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A client that has lost its access loses its connections and its locks, however it comes back. Others notice nothing."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

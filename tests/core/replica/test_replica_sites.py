@@ -1,7 +1,5 @@
 """An edge site costs a voter little memory and little of its disk's time, and a voter never waits for a site's link."""
 
-from __future__ import annotations
-
 from replica_driven import CELL, FIRST, Driven, entries, hello
 
 from synod.base import MILLISECOND, SECOND, Configuration, Member

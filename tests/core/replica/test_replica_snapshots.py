@@ -1,7 +1,5 @@
 """When a snapshot is due, by the size of the log on the disk, and how long it is kept."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from itertools import pairwise

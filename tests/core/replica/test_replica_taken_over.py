@@ -1,7 +1,5 @@
 """A replica takes over a peer's snapshot while the log goes on."""
 
-from __future__ import annotations
-
 import pytest
 from replica_driven import Driven, batch, hello
 

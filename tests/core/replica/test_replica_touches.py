@@ -1,7 +1,5 @@
 """How a replica repeats touches that the leader refuses: docs/internals/decisions/consensus.md."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

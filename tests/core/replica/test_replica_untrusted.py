@@ -1,7 +1,5 @@
 """A client whose session no leader has acknowledged must not feel connected when another one gets its locks."""
 
-from __future__ import annotations
-
 import pytest
 from replica_driven import Driven
 

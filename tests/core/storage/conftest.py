@@ -1,7 +1,5 @@
 """The tests of storage use a disk, also where other tests keep their files in memory."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Shared by the storage tests: a small store, a model of its content, and functions that damage its files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ In these tests the replica accepted a value in slot 8, and then another value wa
 peer's snapshot of slot 9.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

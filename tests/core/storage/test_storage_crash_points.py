@@ -8,8 +8,6 @@ for each prefix of the changed names.
 Ref: Zheng et al. 2014 and Pillai et al. 2014 (how disks and file systems lose unsynced writes).
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterator

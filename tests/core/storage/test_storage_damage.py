@@ -7,8 +7,6 @@ were never acknowledged.
 Ref: Alagappan et al. 2018 (Protocol-Aware Recovery); Chandra et al. 2007 s5.1.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import struct

@@ -1,7 +1,5 @@
 """Ending a log segment early lets a later snapshot delete it, and loses nothing."""
 
-from __future__ import annotations
-
 from storage_world import BLOCK, DIRECTORY, Group, cut_power, entry, memory, open_store, write_snapshot
 
 from synod.base import Ballot

@@ -1,7 +1,5 @@
 """Unusable directories, failing disks and full disks lead to an error that explains them."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """docs/internals/formats.md agrees with the code."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import struct

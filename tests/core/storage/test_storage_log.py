@@ -1,7 +1,5 @@
 """The log returns what was appended, and its byte format does not change by accident."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import random

@@ -1,7 +1,5 @@
 """A file system in memory that models no crashes holds each byte once."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

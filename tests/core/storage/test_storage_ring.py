@@ -1,7 +1,5 @@
 """A write through io_uring is durable when it is done, and writes the same bytes as a thread would."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

@@ -1,7 +1,5 @@
 """A start drops the unused space of earlier segments, so a restart loop does not fill the disk. That loses nothing."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from storage_world import BLOCK, SECTOR, Group, cut_power, entry, memory, open_store, path_of, shown

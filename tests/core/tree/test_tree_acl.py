@@ -1,7 +1,5 @@
 """ACLs decide which session may do what. They are checked when a request is applied."""
 
-from __future__ import annotations
-
 import pytest
 from tree_world import (
     OPEN,

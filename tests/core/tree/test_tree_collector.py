@@ -1,7 +1,5 @@
 """A garbage collection does not take longer with more data, and the data that it skips is freed without it."""
 
-from __future__ import annotations
-
 import struct
 import sys
 

@@ -1,7 +1,5 @@
 """Equal states give equal digests, however and whenever the hashing steps run."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

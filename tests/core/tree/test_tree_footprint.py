@@ -1,7 +1,5 @@
 """The tree needs little memory, leaves no garbage cycles, and does not depend on the seed of hashes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Each replica notes when a client that has waited for a lock gets it."""
 
-from __future__ import annotations
-
 import pytest
 from tree_world import World, close, create, delete, multi, op_check, op_delete
 

@@ -1,7 +1,5 @@
 """The cell's feature level is part of the state and raised by the log. A replica that does not support it stops."""
 
-from __future__ import annotations
-
 import pytest
 from tree_world import World, create, delete, digest, exists, get_data, set_acl, set_data
 

@@ -1,7 +1,5 @@
 """Each replica notes which numbered ephemerals were deleted against the will of their session, and why."""
 
-from __future__ import annotations
-
 from tree_world import World, close, create, delete, multi, op_check, op_delete
 
 from synod.base import Ballot

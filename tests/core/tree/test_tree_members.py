@@ -1,7 +1,5 @@
 """The members are part of the state: of the digest and the snapshots, and clients can read and watch them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

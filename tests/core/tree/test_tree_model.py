@@ -3,8 +3,6 @@
 The model states the rules a second time on purpose, from the protocol's documents.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A multi is applied as a whole or not at all, with one zxid and the error results of ZooKeeper's protocol."""
 
-from __future__ import annotations
-
 import random
 import struct
 

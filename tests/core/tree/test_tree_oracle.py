@@ -14,8 +14,6 @@ and another test covers it:
 `make test-all` compares a whole cell with ZooKeeper, in tests/interop. `make thorough` runs these tests as well.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import random

@@ -1,7 +1,5 @@
 """Quotas, as ZooKeeper has them: limits below `/zookeeper/quota`, and statistics that are computed."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Sessions are created, attached and expired correctly, and a forwarded group is applied only once."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

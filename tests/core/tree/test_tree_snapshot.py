@@ -1,7 +1,5 @@
 """A snapshot has the state at `begin_snapshot`, whatever happens while it is written."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import sys

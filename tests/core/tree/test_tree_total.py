@@ -1,7 +1,5 @@
 """Any bytes from a client give a defined result, the same on every replica, and never an exception."""
 
-from __future__ import annotations
-
 import random
 import struct
 

@@ -1,7 +1,5 @@
 """Znodes with a time to live: the cell deletes them when nobody has written them for that time."""
 
-from __future__ import annotations
-
 import heapq
 import random
 import struct

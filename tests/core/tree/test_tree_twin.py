@@ -1,7 +1,5 @@
 """The fast paths never differ from the plain tree, and two replicas never differ from each other."""
 
-from __future__ import annotations
-
 import pytest
 from tree_load import Load
 from tree_world import (

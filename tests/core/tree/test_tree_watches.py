@@ -3,8 +3,6 @@
 Ref: ZooKeeper's Programmer's Guide, "Semantics of Watches"; WatchManager and DataTree of its server.
 """
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

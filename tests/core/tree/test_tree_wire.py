@@ -1,7 +1,5 @@
 """The tree has its own fast codecs for frames: they agree with those of `wire`."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """Each operation on znodes answers and changes what ZooKeeper's Programmer's Guide and server say."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """Random but plausible load for the property tests. The same seed gives the same frames."""
 
-from __future__ import annotations
-
 import random
 import struct
 

@@ -3,8 +3,6 @@
 `World` stands for the origin, the leader and the log.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 

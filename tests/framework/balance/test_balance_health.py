@@ -1,7 +1,5 @@
 """The table in balance/_health.py, line by line: when an endpoint is ejected, and how it comes back."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter

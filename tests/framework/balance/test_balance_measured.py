@@ -1,7 +1,5 @@
 """The rules that measure: their arithmetic, and their effect on a small simulated service."""
 
-from __future__ import annotations
-
 import bisect
 import heapq
 import math

@@ -1,7 +1,5 @@
 """The rules without measurement, each compared with a simple implementation or with its expected distribution."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -1,7 +1,5 @@
 """Which key a request writes to: the callers and all instances must agree, or two of them run writes to one thing at once."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Systems with named nodes whose direct transactions a test can record, delay or lose."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

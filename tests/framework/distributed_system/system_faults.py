@@ -3,8 +3,6 @@
 Its arguments are an empty directory, and either `read` or faults such as `pause:b`. `test_system_faults.py` runs it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

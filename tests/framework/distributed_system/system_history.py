@@ -11,8 +11,6 @@ A read with `max_age` takes part in the same search, with an earlier beginning:
     a system sees its own writes                and it follows the writes that its system has seen acknowledged
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

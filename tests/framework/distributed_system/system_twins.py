@@ -1,7 +1,5 @@
 """Lets one coroutine test both classes."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import time

@@ -1,7 +1,5 @@
 """Which server gets a request: `rendezvous` is a consistent hash, and a full server is passed over."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """The data directory of named nodes stays in proportion to their values."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

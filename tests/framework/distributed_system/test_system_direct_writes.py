@@ -1,7 +1,5 @@
 """A write to named nodes takes one transaction, and still behaves as if it had held the key's lock."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """What `locks`, `nodes`, the `repr`s and the trace of a system show is what has happened."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import os

@@ -1,7 +1,5 @@
 """Programs with `join=True` survive network partitions, pauses and crashes. `system_faults.py` has the scenarios."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ A read with `max_age` may be stale, but only as far as it promises.
 A seed fixes a simulated run completely. With real threads it fixes the choices of each caller and the faults, but not the timing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

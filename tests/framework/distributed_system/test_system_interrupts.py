@@ -1,7 +1,5 @@
 """After a signal handler has raised, as for a job's time limit, the thread continues with exactly the locks that it had before."""
 
-from __future__ import annotations
-
 import contextvars
 import itertools
 from functools import partial

@@ -1,7 +1,5 @@
 """A lock is never gone, and a write is never dropped, without the program being told."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

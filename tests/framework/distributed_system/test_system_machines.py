@@ -1,7 +1,5 @@
 """Named nodes are machines if the cell's secret is set, and are never private replicas without the user knowing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

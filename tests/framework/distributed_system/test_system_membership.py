@@ -1,7 +1,5 @@
 """Nodes, weights and the policy change while requests run. Each test that takes `make` runs against both classes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

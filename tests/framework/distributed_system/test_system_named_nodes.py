@@ -1,7 +1,5 @@
 """Named nodes are replicas inside the process: a write is voted on and applied by each, and a minority may be down."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The cells of a notebook are one caller, and other tasks and threads still exclude each other."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

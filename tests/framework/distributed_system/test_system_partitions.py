@@ -1,7 +1,5 @@
 """`isolate` makes a real partition, which `leader`, `copies`, `nodes` and the trace show."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import inspect

@@ -1,7 +1,5 @@
 """Both classes follow the table at the top of `_request_runner`, and treat a node function's result alike."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

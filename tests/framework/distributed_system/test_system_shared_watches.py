@@ -1,7 +1,5 @@
 """The watches of prefixes share one connection and its searches, but neither delay nor mislead each other."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -1,7 +1,5 @@
 """A `None` deletes a value only if the program means it."""
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import contextlib

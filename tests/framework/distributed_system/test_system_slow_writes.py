@@ -1,7 +1,5 @@
 """A write keeps its key for as long as a server runs it, even if its caller has stopped waiting."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """Node functions of a `DistributedSystem`: their weights, their state, and a lock that is lost while they run."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 from concurrent.futures import ThreadPoolExecutor

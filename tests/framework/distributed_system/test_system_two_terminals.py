@@ -1,7 +1,5 @@
 """Two processes either share their locks, or are told that they do not. Two runs of one file never hold the same lock."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Concurrent updates share a lock and a write, and each still behaves as if it were alone."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from functools import partial

@@ -1,7 +1,5 @@
 """`read`, `write`, `delete`, `update`, `keys`, `watch` and `lock` do the same in both classes, wherever the nodes run."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import time

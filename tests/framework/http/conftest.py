@@ -2,6 +2,4 @@
 
 # ruff: noqa: F401 -- imported fixtures
 
-from __future__ import annotations
-
 from framework.service.conftest import cell, few_shards, hosts, local_hosts, still, unique, zookeeper_hosts

@@ -3,8 +3,6 @@
 `cd tests; python -m framework.jobs.audit SECONDS [SEED]` does that for as long as you like, and prints what is missing or double.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

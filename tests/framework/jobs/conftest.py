@@ -1,7 +1,5 @@
 """Fixtures for tests of jobs: a cell in this process, which all tests share."""
 
-from __future__ import annotations
-
 import pytest
 
 from client.client_systems import clients, shared

@@ -6,8 +6,6 @@ ledger is outside of them, as a database would be.
 `cd tests; python -m jobs.jobs_world 0 500` runs seeds by hand and prints those that fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -4,8 +4,6 @@
 refuses the token of an earlier run that goes on by mistake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """How the function of a job is called: whatever ends it, its run ends, and nothing else does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

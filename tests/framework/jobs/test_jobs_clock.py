@@ -1,7 +1,5 @@
 """The wall clock of a process: it decides when a tick is due, so it must not be far from the others."""
 
-from __future__ import annotations
-
 from synod.base import SECOND, ConnectionLoss
 from synod.framework.jobs import CheckedClock
 from synod.framework.jobs._clock import WallClock, is_near

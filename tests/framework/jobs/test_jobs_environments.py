@@ -1,7 +1,5 @@
 """Two values of `SYNOD_ENV` never share a job's record, and a chroot keeps them apart."""
 
-from __future__ import annotations
-
 import itertools
 import os
 

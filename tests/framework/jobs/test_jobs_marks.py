@@ -1,7 +1,5 @@
 """The decorators and the arguments of `Jobs`: a mistake is refused at the call, which names it."""
 
-from __future__ import annotations
-
 import functools
 import sys
 import types

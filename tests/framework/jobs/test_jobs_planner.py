@@ -1,7 +1,5 @@
 """The planner: what a job owes, who tries, and when to look again."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from functools import partial

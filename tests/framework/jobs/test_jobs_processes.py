@@ -1,7 +1,5 @@
 """Jobs in real processes: web servers with several workers, of which one is killed, and the audit."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

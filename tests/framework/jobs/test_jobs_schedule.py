@@ -1,7 +1,5 @@
 """Schedules: every process computes the same ticks, and changes of the clocks neither repeat nor drop a job."""
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo

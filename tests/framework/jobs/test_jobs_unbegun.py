@@ -1,7 +1,5 @@
 """A run that is stopped before its coroutine has begun."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 

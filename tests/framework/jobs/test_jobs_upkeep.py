@@ -1,7 +1,5 @@
 """A hung run is reported while it hangs, and the records of jobs do not accumulate in the cell."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

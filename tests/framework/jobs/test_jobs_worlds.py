@@ -1,7 +1,5 @@
 """`Jobs` keeps its promises in simulated worlds with all faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from framework.jobs.jobs_world import run_world

@@ -1,7 +1,5 @@
 """What `synod.current_run()` says about a request, to its threads too."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 
 import pytest

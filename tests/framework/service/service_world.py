@@ -1,7 +1,5 @@
 """Shared by the tests of services and systems: a cell to test against. Their `conftest.py` files import the fixtures."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 

@@ -15,8 +15,6 @@ with what the callers were told.
 `cd tests; python -m framework.service.shop_world 0 500` runs seeds by hand and prints those that fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Arguments and results of keyed functions follow their annotations, and calls with plain JSON stay as they were."""
 
-from __future__ import annotations
-
 import enum
 import json
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Objects of a service that are used from another event loop, by two tasks at once, or before and after their time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import httpx2

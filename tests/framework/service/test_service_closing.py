@@ -3,8 +3,6 @@
 anyio cancels so, for example when the caller of a streamed response leaves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """The examples in the guides to `synod.Service` run when they are pasted."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A service with only tables starts without the packages of other features, and their classes keep their pickles."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

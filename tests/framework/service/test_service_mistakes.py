@@ -1,7 +1,5 @@
 """What goes wrong around a `synod.Service` has a clear answer or a line in the log."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sqlite3

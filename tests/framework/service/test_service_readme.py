@@ -1,7 +1,5 @@
 """The examples in the guide to load balancing and service discovery run when they are pasted."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import subprocess

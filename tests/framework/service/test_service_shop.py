@@ -1,7 +1,5 @@
 """Whole services under kills and network partitions, in the simulator: see `shop_world`."""
 
-from __future__ import annotations
-
 import pytest
 
 from framework.service.shop_world import PROTECTIONS, variant, world_of

@@ -1,7 +1,5 @@
 """Programs that use the package pass a strict type checker."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

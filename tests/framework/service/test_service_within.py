@@ -1,7 +1,5 @@
 """`lazy_timeout` limits the time of an awaitable as `asyncio.timeout` does."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Live settings: typed, layered, checked before they are published, and never replaced by what is wrong."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

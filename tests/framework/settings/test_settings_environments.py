@@ -1,7 +1,5 @@
 """A value that misses the instances it was meant for, or reaches others, gets a warning."""
 
-from __future__ import annotations
-
 import pytest
 from pydantic import BaseModel, SecretStr
 

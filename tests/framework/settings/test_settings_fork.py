@@ -1,7 +1,5 @@
 """Settings that were started before a fork, as with gunicorn's `--preload`, stay current in the worker."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Settings within one process: restarts, overrides in tests, generated defaults and environment variables."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A secret that has reached the cell is erased once a class declares it, unless another release may read it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

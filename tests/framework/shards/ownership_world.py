@@ -8,8 +8,6 @@ by all, or by one, or suspects all.
 `python tests/framework/shards/ownership_world.py 0 500` runs seeds by hand and prints those that fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

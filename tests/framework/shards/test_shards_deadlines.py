@@ -1,7 +1,5 @@
 """Runs that share a timer are each cancelled at their own time."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

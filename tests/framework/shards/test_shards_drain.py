@@ -1,7 +1,5 @@
 """An operator drains an instance that owns keys."""
 
-from __future__ import annotations
-
 import asyncio
 
 import synod

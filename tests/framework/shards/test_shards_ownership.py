@@ -1,7 +1,5 @@
 """Ownership with the real client, cells with faults, and a judge that notices two runs of a key: see `ownership_world`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

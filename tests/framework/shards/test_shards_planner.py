@@ -1,7 +1,5 @@
 """Shares are even, few shards move, and each moves at the right time."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import Counter

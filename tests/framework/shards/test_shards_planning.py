@@ -1,7 +1,5 @@
 """What the planner does about an instance that counts as lost, with the real client in simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

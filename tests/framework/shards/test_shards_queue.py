@@ -1,7 +1,5 @@
 """The queues of a shard: one run of a key at a time, and every request gets an end."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """A blocked or paused process is named as the cause of a lost lease, and a breakpoint is no timeout during development."""
 
-from __future__ import annotations
-
 import asyncio
 import bdb
 import contextlib

@@ -1,7 +1,5 @@
 """When an instance counts as lost before its session is over: the rules, without a clock."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from hypothesis import given

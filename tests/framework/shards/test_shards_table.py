@@ -1,7 +1,5 @@
 """The table of shards: all versions read it alike, and a wrong one ends no instance."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What an instance logs about another one that it cannot reach, with the real client in simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

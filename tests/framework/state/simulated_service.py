@@ -1,7 +1,5 @@
 """What the simulations of services with state share: repeatable runs, restartable instances, and a caller that keeps records."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

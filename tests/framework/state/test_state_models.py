@@ -1,7 +1,5 @@
 """State as a model: what is saved can be loaded again, and what the model does not know is kept."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta

@@ -1,7 +1,5 @@
 """Databases for the tests of `synod.fenced`: a SQLite file for each test, and one PostgreSQL server."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path

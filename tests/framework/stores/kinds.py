@@ -1,7 +1,5 @@
 """Every kind of connection that `synod.fenced` knows, with the same few calls, so that a test is written once."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import AsyncIterator

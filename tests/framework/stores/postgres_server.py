@@ -1,7 +1,5 @@
 """A PostgreSQL server for tests: Debian's or conda-forge's, in a directory of its own, reached by a Unix socket only."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

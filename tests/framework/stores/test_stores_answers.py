@@ -1,7 +1,5 @@
 """`write.answer` takes what web handlers return, and a retry gets the same response."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import datetime as dt

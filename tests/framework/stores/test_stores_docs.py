@@ -1,7 +1,5 @@
 """The application of docs/guide/database-writes.md serves requests. `tests/docs` runs the other examples."""
 
-from __future__ import annotations
-
 import runpy
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`synod.fenced` with every kind of connection: one checked transaction, and no request applied twice."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

@@ -1,7 +1,5 @@
 """`synod.fenced` below an object-relational mapper, which writes when it wants to: SQLAlchemy's sessions and Django."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import unittest

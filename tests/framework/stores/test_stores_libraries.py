@@ -1,7 +1,5 @@
 """`synod.fenced` keeps the errors and settings of database libraries, and works with the tools around them."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import logging

@@ -1,7 +1,5 @@
 """Outside a keyed request, the errors name the usual cause: the server runs the application without its `Service`."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 

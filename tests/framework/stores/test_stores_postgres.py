@@ -1,7 +1,5 @@
 """`synod.fenced` on PostgreSQL: waiting for another owner, and refusals of the server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """What `synod.fenced` takes from its caller, and what it gives back: keys, tokens, requests, answers, and bad input."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sqlite3

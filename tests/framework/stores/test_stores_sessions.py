@@ -1,7 +1,5 @@
 """`synod.fenced` on a session that the request has already used, as a login dependency does."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Requests with several blocks: each block is applied once, wherever an attempt fails."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import sys

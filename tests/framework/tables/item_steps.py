@@ -12,8 +12,6 @@
 `item_values` has the words of fields and filters.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from dataclasses import dataclass, field
 from decimal import Decimal

@@ -5,8 +5,6 @@ after an apostrophe is passed as text, as it would come from a URL. `level__in=0
 A state has the first spelling of each value, so that the checker sees no difference between equal values.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 import json

@@ -15,8 +15,6 @@ like any other read. The checker knows nothing about znodes, guards or versions.
 Start with `violation_in`.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """The fixture `synod_cell`, used as in the tests of a user's program, with clients of synod and kazoo."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime as dt
 import os

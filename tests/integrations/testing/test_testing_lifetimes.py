@@ -1,7 +1,5 @@
 """The fixture's clock ends the `ttl_s` of a system's keys, whether or not the test has disconnected the clients."""
 
-from __future__ import annotations
-
 import pytest
 
 import synod

@@ -1,7 +1,5 @@
 """Runs commands as a user does: each in a terminal of its own, in a folder whose name is not ASCII."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -3,8 +3,6 @@
 The tests themselves run on x86-64. They start the programs with the emulated Python that `.ci/arm64` has installed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

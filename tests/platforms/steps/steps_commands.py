@@ -1,7 +1,5 @@
 """`synod up` and the commands around it."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

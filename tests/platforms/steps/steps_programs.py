@@ -1,7 +1,5 @@
 """The programs of the README and the tour run as printed, and Ctrl-C ends their waits."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

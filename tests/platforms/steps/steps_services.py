@@ -1,7 +1,5 @@
 """`synod run` serves the README's bank."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

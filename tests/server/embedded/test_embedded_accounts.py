@@ -1,7 +1,5 @@
 """A local cell admits only its program's account and root, and keeps working wherever the program runs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """With a `data_dir`, lifetimes pass between runs, never end early, and pause during an outage within a run."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """`synod.local()`, used like the result of `synod.connect`, and as a server for other clients."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The private cell of a directory keeps its data, is shared by its users, and is closed to other accounts."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Replicas that share a process use few ports and threads, keep a short log, and catch up from snapshots."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

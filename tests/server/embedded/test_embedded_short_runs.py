@@ -1,7 +1,5 @@
 """A short program keeps its directory small however it ends, and a full or hanging disk does not keep it from ending."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """A replica that stops inside a process that keeps running."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

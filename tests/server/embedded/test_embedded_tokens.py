@@ -1,7 +1,5 @@
 """The nodes inside a program admit only that process, on every operating system."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 

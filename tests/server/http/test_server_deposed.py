@@ -1,7 +1,5 @@
 """An operator's request at a leader that may have been deposed, in a simulated cell."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Access control of a replica's HTTP: a real server with TLS, and clients with every kind of login."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

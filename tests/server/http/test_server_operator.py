@@ -1,7 +1,5 @@
 """The operator's actions over HTTP, and the requests that are refused."""
 
-from __future__ import annotations
-
 import json
 from http.client import HTTPConnection
 from types import SimpleNamespace

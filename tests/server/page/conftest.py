@@ -1,7 +1,5 @@
 """What several tests of the page share: a browser."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

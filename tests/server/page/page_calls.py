@@ -1,7 +1,5 @@
 """Stored calls for the dashboard to show."""
 
-from __future__ import annotations
-
 import time
 
 import synod

@@ -1,7 +1,5 @@
 """A service with a table and a view, for the dashboard to show."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """Stored state for the dashboard to show."""
 
-from __future__ import annotations
-
 import asyncio
 
 import synod

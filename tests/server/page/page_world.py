@@ -1,7 +1,5 @@
 """A cell of one replica in this process, with its HTTP port, for tests of the live page."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import urllib.error

@@ -1,7 +1,5 @@
 """An operator changes a setting and drains an instance in a real browser, at a real cell."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from dataclasses import dataclass

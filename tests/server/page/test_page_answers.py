@@ -1,7 +1,5 @@
 """Viewers share results, and all results share one budget of CPU time."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The Services and Jobs tabs in a real browser."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

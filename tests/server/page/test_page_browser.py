@@ -1,7 +1,5 @@
 """The page in a real browser: a lock is seen, broken by keyboard, and gone."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

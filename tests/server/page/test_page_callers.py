@@ -1,7 +1,5 @@
 """Callers report what only they know: requests in flight, and instances that they avoid."""
 
-from __future__ import annotations
-
 import random
 
 from page_world import replica

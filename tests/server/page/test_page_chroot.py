@@ -1,7 +1,5 @@
 """Commands with a chroot in `--cell`: they show and change one environment, or concern the whole cell."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """What is in a chroot, or hidden from the viewer, is never reported as empty or healthy."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from types import SimpleNamespace

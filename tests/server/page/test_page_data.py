@@ -1,7 +1,5 @@
 """What the page may show, to whom, and what an operator does there."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

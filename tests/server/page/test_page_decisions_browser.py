@@ -1,7 +1,5 @@
 """What an operator reads in a real browser before breaking a lock, dropping a task or draining an instance."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """An operator drains an instance on the page, and takes that back."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The lines of the log that the page shows."""
 
-from __future__ import annotations
-
 import logging
 
 from page_world import replica

@@ -3,8 +3,6 @@
 All tests share one cell with one service. Each changes its own record.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass

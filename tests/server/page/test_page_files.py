@@ -1,7 +1,5 @@
 """The files of the page: every sentence has a translation, and nothing that users wrote can become markup."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

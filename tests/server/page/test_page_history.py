@@ -1,7 +1,5 @@
 """The graphs' history is there before anyone looks, stays small, and invents nothing."""
 
-from __future__ import annotations
-
 from page_world import replica
 
 import synod

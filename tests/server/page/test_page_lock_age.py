@@ -1,7 +1,5 @@
 """The finding about a long wait advises a break, so it must tell a new holder from one that may be stuck."""
 
-from __future__ import annotations
-
 import asyncio
 
 from page_world import replica

@@ -1,7 +1,5 @@
 """The dashboard and `synod locks` list every lock of the user's, and none of synod's own."""
 
-from __future__ import annotations
-
 import asyncio
 
 from page_world import replica

@@ -1,7 +1,5 @@
 """Page and terminal say why the last holders of a lock lost it."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """An operator keeps their place in a real browser: on a narrow screen, by keyboard, and when a znode disappears."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

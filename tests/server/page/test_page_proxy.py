@@ -1,7 +1,5 @@
 """The dashboard works below a path prefix, with the manual's configuration of nginx."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Operators see keys and namespaces as their programs spell them, and can pass what they see to a command."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from urllib.parse import urlencode

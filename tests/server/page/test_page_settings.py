@@ -1,7 +1,5 @@
 """Live settings are changed on the page of a replica."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """The dashboard's view of state: usage against limits, one key's data, and the warning before a quota is full."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """The Records tab shows records in columns, filters them with bounded work, and has a running instance change them."""
 
-from __future__ import annotations
-
 import json
 import logging
 import time

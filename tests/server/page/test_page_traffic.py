@@ -1,7 +1,5 @@
 """Operators see the requests of each route and the contended keys, in the list of services, the findings and the metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

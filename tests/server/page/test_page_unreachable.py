@@ -1,7 +1,5 @@
 """The page and `synod services` show an instance that other instances cannot reach."""
 
-from __future__ import annotations
-
 from page_world import replica
 
 import synod

@@ -1,7 +1,5 @@
 """The dashboard, `synod services` and `synod doctor` show each worker, as far as the viewer may see it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """A backup is found in a directory by its time."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A round of `--backups` takes a backup when one is due, keeps within its space, and never loses the newest one."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import shutil

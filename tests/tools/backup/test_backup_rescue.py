@@ -1,7 +1,5 @@
 """Disaster recovery: a stopped replica's directory becomes a backup, and that becomes a new cell."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Backups: damage is found and reported; a restored cell has the same contents, and its fencing tokens do not fall."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """After a restore into a running cell, no directory issues a sequence number again; or the restore refuses and changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """Commands take files and directories as operators have them, or name what is wrong with them."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import io

@@ -1,7 +1,5 @@
 """`synod init`, `synod certs` and `synod install`: certificates, configs and the installation of replicas."""
 
-from __future__ import annotations
-
 import fcntl
 import grp
 import json

@@ -1,7 +1,5 @@
 """The deployment files: their commands exist, and their config is valid."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

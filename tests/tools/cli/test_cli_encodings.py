@@ -1,7 +1,5 @@
 """Every kind of file is read alike with a byte-order mark or CRLF. Another encoding is read, or refused with its cure."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The rows of "End access" in the security page, against a real `--join` cell with a service and an edge site."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import tomllib

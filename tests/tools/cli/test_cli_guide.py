@@ -1,7 +1,5 @@
 """The shell commands of docs/guide/jobs.md run as written."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

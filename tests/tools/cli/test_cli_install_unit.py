@@ -1,7 +1,5 @@
 """systemd reads the paths in the unit of `synod install` as they are, whatever characters they contain."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

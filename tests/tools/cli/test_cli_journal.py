@@ -1,7 +1,5 @@
 """Each line that a command logs to the journal has its priority, and no other output has a prefix."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

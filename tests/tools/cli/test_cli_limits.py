@@ -1,7 +1,5 @@
 """Files that are endless, huge or deeply nested are refused in one sentence, without being read into memory."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

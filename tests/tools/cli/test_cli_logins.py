@@ -1,7 +1,5 @@
 """The client config files in a cell's directory follow its members."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

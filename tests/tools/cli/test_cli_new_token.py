@@ -1,7 +1,5 @@
 """Programs stop working when their token is revoked, and recover when its file is valid again. The cell is a real one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

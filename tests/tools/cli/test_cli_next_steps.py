@@ -1,7 +1,5 @@
 """What a command tells you to do next fits the situation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

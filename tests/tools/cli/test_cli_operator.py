@@ -1,7 +1,5 @@
 """Operators' commands from other machines: over TLS, with the operator's login."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

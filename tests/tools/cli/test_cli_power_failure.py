@@ -1,7 +1,5 @@
 """What a command reports as done survives a power failure, and one in its middle leaves something that starts."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from pathlib import Path

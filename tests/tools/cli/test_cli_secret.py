@@ -1,7 +1,5 @@
 """`synod secret`, and the other commands with a secret as their login."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

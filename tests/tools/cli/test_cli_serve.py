@@ -1,7 +1,5 @@
 """`synod serve`: its command line, and how the process answers to SIGHUP."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

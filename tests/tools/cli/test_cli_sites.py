@@ -1,7 +1,5 @@
 """`synod member add-edge` and `synod member remove`, against a `--join` cell of one real machine."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

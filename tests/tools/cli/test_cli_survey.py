@@ -1,7 +1,5 @@
 """Commands find all members of a cell and its leader through any replica."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import contextlib

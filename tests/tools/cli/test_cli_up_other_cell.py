@@ -1,7 +1,5 @@
 """`synod up` names the setting that points clients to another cell."""
 
-from __future__ import annotations
-
 import pytest
 
 from synod.client.connection._credentials import CONFIG

@@ -1,7 +1,5 @@
 """`synod user`: names and tokens instead of certificates, for a cell with TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import signal

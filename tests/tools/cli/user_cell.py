@@ -1,7 +1,5 @@
 """A real cell with TLS, and the logins of its users."""
 
-from __future__ import annotations
-
 from _tls import TlsCell, user_files
 from synod.client import BlockingCell
 from synod.client._internal import credentials_in

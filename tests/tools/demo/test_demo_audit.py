@@ -1,7 +1,5 @@
 """The audit finds each error that is added to a history or to the stored items, as a violation of the right promise."""
 
-from __future__ import annotations
-
 import json
 from functools import reduce
 from typing import Any

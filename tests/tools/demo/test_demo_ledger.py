@@ -1,7 +1,5 @@
 """What a write of the demo does to an item."""
 
-from __future__ import annotations
-
 import json
 
 from synod.tools.demo._ledger import NEW_ITEM, applied, next_row

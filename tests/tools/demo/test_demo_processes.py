@@ -1,7 +1,5 @@
 """The processes of the demo: their environment, and the kill of the leader."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

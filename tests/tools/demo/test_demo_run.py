@@ -1,7 +1,5 @@
 """`synod demo` as users run it: processes, kills and the audit, which must be able to fail."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """The requests of the demo: valid ones, and those that are refused before anything is started."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`synod cron` and `synod once` with real crontabs, reloads, time limits and several environments."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`synod lock`: the command runs while the lock is held, and ends before another client could acquire it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors

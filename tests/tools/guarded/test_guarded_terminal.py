@@ -1,7 +1,5 @@
 """`synod lock` at a terminal: passwords, Ctrl-C and Ctrl-Z work as without a lock."""
 
-from __future__ import annotations
-
 import os
 import pty
 import select

@@ -1,7 +1,5 @@
 """The formulas of `synod plan`, where their results are known or can be counted."""
 
-from __future__ import annotations
-
 import itertools
 import math
 

@@ -1,7 +1,5 @@
 """Each cost that a plan assumes is at least the published benchmark result, and less than twice that."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Plans against simulated cells: reads and writes take as long at each site as the formulas say, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`synod proxy` as a real process, and stand-ins for the machines of a service."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import http.server

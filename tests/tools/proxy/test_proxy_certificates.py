@@ -1,7 +1,5 @@
 """The proxy announces the end of its certificate, and no file stops it from serving with the previous one."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """The proxy serves each certificate of its chain, or refuses the file by its name."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import ssl

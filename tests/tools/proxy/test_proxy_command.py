@@ -1,7 +1,5 @@
 """`synod proxy` with a real HAProxy. `tests/deploy/deploy_proxy.py` has the faults that need several machines."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

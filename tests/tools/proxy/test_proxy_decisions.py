@@ -1,7 +1,5 @@
 """What the proxy makes of the entries of instances. Nothing here needs HAProxy."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

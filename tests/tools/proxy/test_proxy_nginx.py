@@ -1,7 +1,5 @@
 """The manual's nginx configuration, in front of machines that fail."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 

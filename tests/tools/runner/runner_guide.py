@@ -1,7 +1,5 @@
 """The manual's configurations of reverse proxies."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

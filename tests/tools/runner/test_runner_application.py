@@ -1,7 +1,5 @@
 """What `MODULE:APP` may name: applications and their factories are loaded, and everything else is rejected."""
 
-from __future__ import annotations
-
 import sys
 import uuid
 

@@ -1,7 +1,5 @@
 """A connection that the public port has accepted gets a response, also while instances start and stop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

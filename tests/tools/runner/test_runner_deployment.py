@@ -1,7 +1,5 @@
 """`synod run` under a service manager, behind a proxy, and in a container."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """`synod run` as a development loop: reloading, logs and debuggers."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import http.client

@@ -1,7 +1,5 @@
 """What `synod run` puts around a service, on a real server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """`synod run --start` kills an instance that hangs in its start, but no migration that synod knows of."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

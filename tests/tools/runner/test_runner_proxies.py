@@ -1,7 +1,5 @@
 """nginx and HAProxy in front of `synod run`, with the configurations of the manual."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """The public port of `synod run`, served in this process: upgrade offers and the access log."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

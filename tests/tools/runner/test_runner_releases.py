@@ -1,7 +1,5 @@
 """`synod run` starts each instance in the release to which a symbolic link points at that moment."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

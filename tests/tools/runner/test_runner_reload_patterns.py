@@ -1,7 +1,5 @@
 """The globs of `--reload-include` and `--reload-exclude`."""
 
-from __future__ import annotations
-
 import pytest
 
 from synod.tools.runner._reload import Sources

@@ -1,7 +1,5 @@
 """`synod run`: instances that share a public port are restarted and killed under load."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

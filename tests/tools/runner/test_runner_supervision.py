@@ -1,7 +1,5 @@
 """`synod run` notices hung instances, drains for as long as the code asks, and rejects settings that cannot work."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

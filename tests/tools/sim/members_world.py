@@ -1,7 +1,5 @@
 """Membership changes in a simulated cell."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from synod.base import SECOND, Change, Configuration

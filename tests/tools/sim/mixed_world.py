@@ -5,8 +5,6 @@ the package. Prints each seed's trace. Within one process the source is a second
 of ours but that of `synod.base` is one of `pure`: the errors and small values that cross between machines are shared.
 """
 
-from __future__ import annotations
-
 import importlib.abc
 import importlib.machinery
 import importlib.util

@@ -1,7 +1,5 @@
 """A simulated cell with an edge site, whose link a test cuts and restores."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from synod.base import SECOND, Change

@@ -1,7 +1,5 @@
 """Threads of simulated processes, and connections between them."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """A backup under load is the state at its slot, and that slot is not older than the request."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The judges of histories: each must catch what it is there for, and let go what is right."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """Leaders that follow each other fast keep no dead holder's lock and end no live session: docs/reference/failure-modes.md."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

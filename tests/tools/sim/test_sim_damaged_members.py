@@ -1,7 +1,5 @@
 """The voters do not change while the election after the change would need a replica with a damaged record."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import combinations
 from types import SimpleNamespace

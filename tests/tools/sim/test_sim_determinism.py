@@ -1,7 +1,5 @@
 """The same seed gives the same trace hash in every process, whatever Python's hash seed is."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

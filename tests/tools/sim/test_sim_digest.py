@@ -1,7 +1,5 @@
 """A replica whose memory says something else than its peers' stops with a report; the others go on."""
 
-from __future__ import annotations
-
 import pytest
 
 from synod.base import MILLISECOND, SECOND

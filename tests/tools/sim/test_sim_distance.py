@@ -1,7 +1,5 @@
 """Replicas at three sites: several slots in flight let more writes through, and change nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 The world knows when each write was acknowledged. Hours are virtual.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import cast

@@ -1,7 +1,5 @@
 """A deleted or overwritten value leaves the disk of every replica within three timed snapshots, however quiet the cell."""
 
-from __future__ import annotations
-
 import dataclasses
 import struct
 

@@ -1,7 +1,5 @@
 """A follower passes the writes of its clients on to whichever replica leads."""
 
-from __future__ import annotations
-
 import asyncio
 
 import synod

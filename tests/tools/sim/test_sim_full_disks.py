@@ -1,7 +1,5 @@
 """Full disks: a minority abstains; with a majority the cell reads on, refuses writes, and comes back by itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from synod.base import SECOND

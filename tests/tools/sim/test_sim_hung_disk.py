@@ -1,7 +1,5 @@
 """A leader whose disk hangs: it must not stay in office only because it still talks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from synod.base import SECOND

@@ -1,7 +1,5 @@
 """The cell works whenever a quorum can talk, and a replica that returns does no harm: docs/reference/failure-modes.md, liveness."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The judges of transactions, lists and lasting watches: each catches what it is there for, and lets go what is right."""
 
-from __future__ import annotations
-
 from _cases import in_one_test
 from synod.sim import NEVER
 from synod.tools.sim._acl_checker import OPEN, Access, AccessOutcome, Rule, admitted

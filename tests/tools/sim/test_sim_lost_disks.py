@@ -1,7 +1,5 @@
 """The three rules in simulated cells: named disks vote, a disk has one origin, and creation needs every first seat."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Members come, vote, go and are replaced while everything else goes wrong as well."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """Each check of the specification's monitor rejects the step that it exists for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The tripwire for an older copy of a disk. No guarantee covers such a copy, but peers that have seen more of the disk refuse it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

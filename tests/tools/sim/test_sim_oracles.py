@@ -1,7 +1,5 @@
 """Each oracle is shown what it is there for, in a world that was in order until then, and speaks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A user's own code in the simulator: the examples of docs/guide/testing.md, and the behavior of processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """ZooKeeper's clients change the members by `reconfig`, through whichever replica they are connected to."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

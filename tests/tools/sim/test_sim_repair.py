@@ -1,7 +1,5 @@
 """Damage on a minority is repaired from the peers, by itself; damage on a majority stops the cell and is named."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """The guarantees hold under all faults when each start leaves almost its whole log on disk, and reads it in pieces."""
 
-from __future__ import annotations
-
 import pytest
 
 from synod.core.storage._unloaded import UnloadedEntries

@@ -1,7 +1,5 @@
 """At any moment of a simulated cell under faults, the survivor that ranks first has every acknowledged write."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 from pathlib import Path
 

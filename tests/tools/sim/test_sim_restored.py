@@ -1,7 +1,5 @@
 """A cell that begins with a backup keeps its contents, ends its sessions, and repeats none of its zxids."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

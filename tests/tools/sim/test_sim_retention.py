@@ -1,7 +1,5 @@
 """Disks do not fill up by themselves: snapshots follow the log, and what lies behind them is deleted."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from synod.base import SECOND

@@ -1,7 +1,5 @@
 """Whole cells under faults: safety at every step, then progress once everything is healed."""
 
-from __future__ import annotations
-
 import random
 import tomllib
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """An edge site at a round trip of 200 ms: its idle link is quiet, and it catches up while the cell keeps writing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Disks that are slow, hang or are full for long: the cell goes on, and nothing piles up before them."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """A snapshot that travels to a replica that is far behind survives what happens to the connection."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import random

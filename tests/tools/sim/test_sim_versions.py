@@ -1,7 +1,5 @@
 """A cell of two versions, one of which applies the log by other rules once the cell's feature level allows it."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

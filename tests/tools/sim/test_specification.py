@@ -1,7 +1,5 @@
 """Spin checks spec/disks.pml: the three rules give one cell and one value for each slot, and each rule is needed."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

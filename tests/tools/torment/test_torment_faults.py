@@ -1,7 +1,5 @@
 """The faults take effect: tests of the plan, the proxy, the namespaces and the clocks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

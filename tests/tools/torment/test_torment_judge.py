@@ -1,7 +1,5 @@
 """The judge of `synod torment` finds every error that is added to a correct history, and none in a correct one."""
 
-from __future__ import annotations
-
 import copy
 import random
 

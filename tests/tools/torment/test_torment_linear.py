@@ -1,7 +1,5 @@
 """The search for a linear order: compared with trying all orders, on known hard cases, and on long histories."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 

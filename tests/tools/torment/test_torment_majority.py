@@ -1,7 +1,5 @@
 """The report tells a gap that the faults forced from a gap in which the cell could have responded."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock

@@ -4,8 +4,6 @@ history.
 Each test creates the situation in which its bug shows, so that the result does not depend on chance.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

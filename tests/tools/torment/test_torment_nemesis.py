@@ -1,7 +1,5 @@
 """How torment decides whether the end of a replica was unexpected."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The operator of torment reaches the wanted members, even if requests and answers are lost."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

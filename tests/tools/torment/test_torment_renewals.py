@@ -1,7 +1,5 @@
 """`synod torment --tls` replaces the certificates of a running cell, and replicas accept each other all the time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

@@ -1,7 +1,5 @@
 """A simulated power cut undoes only changes that were not durable, partially and out of order."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

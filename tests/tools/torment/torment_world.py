@@ -4,8 +4,6 @@ Every request takes effect at one time between its call and its answer, so every
 add one error to such a history, and check that the judge finds it.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

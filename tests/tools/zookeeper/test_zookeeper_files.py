@@ -3,8 +3,6 @@
 `zookeeper_data.py` made the directory `written`: the leader of an ensemble, with two epochs and a separate `dataLogDir`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import json

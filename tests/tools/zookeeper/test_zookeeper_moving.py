@@ -1,7 +1,5 @@
 """Move from a running ZooKeeper to a cell and back, as docs/guide/zookeeper.md describes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -5,8 +5,6 @@ Run this module to write the directory that the tests without a JVM read:
     PYTHONPATH=.:tests .venv/bin/python tests/tools/zookeeper/zookeeper_data.py
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

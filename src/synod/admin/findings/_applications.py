@@ -1,7 +1,5 @@
 """Findings about what applications keep in the cell: their locks and their state."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from typing import Final

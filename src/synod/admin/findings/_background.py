@@ -1,7 +1,5 @@
 """The finding for a process in which synod's own background work keeps failing."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Findings about stored calls. synod never drops a call, so one that cannot succeed needs an operator."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Findings about what the checks of the tree could not see. Without them, hidden problems would look like health."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A finding: what is wrong, how urgent it is, and what to do."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

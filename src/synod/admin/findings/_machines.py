@@ -1,7 +1,5 @@
 """Findings about the commands of machines with `--join`, and about a second cell that such a command has created."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from synod.base._internal import is_majority_of

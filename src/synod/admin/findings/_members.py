@@ -1,7 +1,5 @@
 """Combines the statuses of the replicas that responded into one picture of each member."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal

@@ -1,7 +1,5 @@
 """Findings about stored records that do not fit the model of a table or a view."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

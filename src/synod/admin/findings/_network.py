@@ -1,7 +1,5 @@
 """Findings about connections: from the observer to the replicas, and between the replicas."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Findings about the majority, and about each member's part in the cell."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Findings about services, from the dashboard's list of services, which has the health of each instance."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final

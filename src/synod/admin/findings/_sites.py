@@ -4,8 +4,6 @@ The cell never depends on a site, so these findings are notes. They are warnings
 all sites in one state, because one outage can affect a hundred of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -6,8 +6,6 @@ The best evidence of an unreachable worker is also a caller's report, but that e
 no caller: a loopback address in a cell of several machines, and a port to which `synod doctor` cannot connect.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final

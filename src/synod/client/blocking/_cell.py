@@ -4,8 +4,6 @@
 the operation is undone if the thread is interrupted, and how the client is closed when the process exits.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import inspect

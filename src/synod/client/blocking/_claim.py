@@ -1,7 +1,5 @@
 """Claims for synchronous code, as returned by `BlockingCell.claim`. `locks/_claim` explains their guarantees."""
 
-from __future__ import annotations
-
 from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar, Literal
 

@@ -1,7 +1,5 @@
 """`BlockingClient`: what the blocking twins need of a `BlockingCell`, which documents each member."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Protocol
 

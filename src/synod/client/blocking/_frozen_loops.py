@@ -8,8 +8,6 @@ That must follow all exit handlers, because a handler may still use a cell in th
 drops its references after the last handler has run, so the freeze is the finalizer of an object that only `atexit` refers to.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import os

@@ -8,8 +8,6 @@ switch too, for example to write a log record.
 
 # ruff: noqa: SLF001 -- asyncio's hooks for other event loops and tasks begin with an underscore
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """`BlockingLimit`: a rate limit for sync code. It runs the calls of a `Limit` on the client's event loop."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from synod.client import _arguments as arguments

@@ -4,8 +4,6 @@
 because several threads may share one lock object, and releases the lock if a signal handler interrupts a thread.
 """
 
-from __future__ import annotations
-
 import threading
 from functools import partial
 from typing import TYPE_CHECKING, Self

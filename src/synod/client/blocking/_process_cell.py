@@ -4,8 +4,6 @@ Such code has no place to open and close a client, and the server that runs it m
 created on first use and closed when the process exits. A forked child gets a separate client.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Final

@@ -4,8 +4,6 @@
 skips `atexit` handlers (`close_at_end`), and daemon threads that are still calling a client (`leave_at_end`).
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

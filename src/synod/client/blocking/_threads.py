@@ -12,8 +12,6 @@ Read `LoopThread.run`, `call`, then `_serve`. This module is shared as `threads`
 the helpers of `fences/_lock_owner` and `_process_exit`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -5,8 +5,6 @@ a thread that it lacks. The settings are not refused, because an application tha
 works with them.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import sys

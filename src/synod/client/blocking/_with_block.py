@@ -11,8 +11,6 @@ release happens once no variable refers to the stack or the lock.
 Start with `BlockingContext`, the base class for the usual case. `WithBlock` and `Exit` implement the finalizer.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import partial

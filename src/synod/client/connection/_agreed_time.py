@@ -6,8 +6,6 @@ of the wall clock shows immediately. A wall clock within `CLOCKS_APART_MS` of th
 One replica and Apache ZooKeeper tell no time, and their clients use the machine's clock.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import sys

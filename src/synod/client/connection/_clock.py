@@ -4,8 +4,6 @@ Sessions and leases use the monotonic clock. Schedules use the wall clock, which
 `advance_wall` without affecting sessions and leases. `_agreed_time` corrects a wall clock that is wrong.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

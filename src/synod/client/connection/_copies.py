@@ -4,8 +4,6 @@ A copy has a connection of its own. After an outage, another connection can lear
 the copy still waits for its reconnect, or for its next read.
 """
 
-from __future__ import annotations
-
 from synod.base import Micros
 from synod.client.protocol._session import Session
 

@@ -28,8 +28,6 @@ clients of a process follow its service into the private cell: see `_in_process`
 unless the program runs in a terminal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

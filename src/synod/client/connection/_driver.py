@@ -4,8 +4,6 @@ The driver sends the bytes that `Session` produces, and delivers responses and e
 happens in `Driver._pump`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -8,8 +8,6 @@ that continues in the child would read from the parent's connection. So a client
 `leave_to_parent` disables it in the child. `synod.runtime.forks` says when that happens.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import weakref

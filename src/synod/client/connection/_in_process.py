@@ -16,8 +16,6 @@ clients without an address use it too. Otherwise a job would forget that it has 
 that already runs is never replaced, because its clients and later ones may lock the same key. See `Replacement`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

@@ -31,8 +31,6 @@ Read `Lease.left`, `heard` and `lose`.
 Ref: Burrows 2006 s2.8 (jeopardy, safe, expired).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

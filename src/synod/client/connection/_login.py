@@ -1,7 +1,5 @@
 """`Login`: where a client connects and as whom, from its arguments and the user's `Credentials`."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable
 from pathlib import Path

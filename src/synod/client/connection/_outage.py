@@ -4,8 +4,6 @@ Jobs, services, settings and elections all wait quietly for their client to reco
 process often has several clients of one cell. They share an outage, which is therefore logged once.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ client that has only missed a takeover would still trust its lease, beside the n
 only for the process that has started the replica, and for the instance that dies with such a `synod run`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

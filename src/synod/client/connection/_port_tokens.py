@@ -4,8 +4,6 @@ A token never leaves the process by another way, so it keeps all other accounts 
 stopped, any account can listen on its port, so clients do not dial that port at all.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import Final

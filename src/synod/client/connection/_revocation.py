@@ -13,8 +13,6 @@ A client cannot tell a revoked token from a removed user. In both cases its sess
 A client that can never get another token is closed instead: see `Credentials.replaceable_token_file`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ Every change of the leader breaks the connections. A start writes to the cell in
 of them. So it is simpler to repeat all of it than to retry each write.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar

@@ -4,8 +4,6 @@ For an ordinary protocol, asyncio and uvloop allocate 256 KiB for each TLS recor
 A remainder that stays in use keeps glibc from reusing the gap, so the heap of a busy client grows for hours.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The errors of a client that has no connection. Each says why, and what to do."""
 
-from __future__ import annotations
-
 from synod.client._errors import Unavailable
 from synod.client.protocol._error_messages import revoked
 from synod.client.protocol._session import Session

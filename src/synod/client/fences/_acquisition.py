@@ -1,7 +1,5 @@
 """What a fence (`_fences`) knows of one acquisition of a lock, also after its release."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Hashable

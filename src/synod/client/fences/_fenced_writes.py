@@ -10,8 +10,6 @@ A write never moves to a new session, so a valid lease at `submit` already cover
 lock that an operator has just broken, and that of a job, which another client may hold.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys

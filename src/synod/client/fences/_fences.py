@@ -20,8 +20,6 @@ A lock that was released while it was valid fences nothing. Otherwise a fence re
 Start with `fences_around`.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

@@ -8,8 +8,6 @@ the stack frames and local variables of the known thread pools and WSGI servers.
 Start with `caller` and `this_caller`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

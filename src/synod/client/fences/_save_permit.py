@@ -11,8 +11,6 @@ An `async def` handler that makes a blocking call stops the event loop that woul
 notice: see `before_blocking_save`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -24,8 +24,6 @@ allows one extra burst. Shares of the lost limit are used on top of that until t
 most `LEASE_S`. Unlike keys, limits keep their true time to live there: no process that runs for long may exist to delete them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -4,8 +4,6 @@
 keys that it does not know, and drops them when it writes. So a new key must be optional, and safe to lose.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping

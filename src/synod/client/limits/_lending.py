@@ -27,8 +27,6 @@ permits. Nothing is owed that the free permits would not have gained, had they b
 Start with `Lender.read`, then `Lender.rate_to_lend`. `Share.plan` calls both.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from typing import Final

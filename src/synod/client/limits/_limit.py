@@ -19,8 +19,6 @@ steady user: its calls have no timeout, have continued for ten seconds, or compe
 Start with `Limit.take` and `_serve`. `_keep` polls the znode once per second while there are calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

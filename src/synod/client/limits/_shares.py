@@ -25,8 +25,6 @@ The price of local shares is some unused capacity above the rate, and when many 
 Ref: Bertsekas & Gallager 1992 s6.5.2 (max-min fairness); Gray & Cheriton 1989 (leases).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ The znode can expire and be created again at any time (`_expiry`). Its versions 
 does not prove that a write has replaced the ledger that was read. `LedgerZnode.has_overwritten` tells.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

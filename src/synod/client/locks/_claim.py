@@ -13,8 +13,6 @@ lease.
 Ref: Burrows 2006 s2.4 (sequencers).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """`LockClient`: what locks and claims need of a client beyond its znodes. `Cell` implements it, and documents each member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -12,8 +12,6 @@ Read `join`, then `_recover` and `leave`.
 Ref: kazoo `recipe/lock.py` (the prefix that finds a lost create, after Netflix Curator); Hunt 2010 s2.4.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
@@ -131,7 +129,7 @@ class Contender:
                 recovered = await self._recover()
                 if recovered is not None:
                     self._take(*recovered)
-                    return await self.list()
+                    return await self.list_names()
             elif (
                 isinstance(created, QuotaExceeded)
                 and not is_renewed
@@ -144,7 +142,7 @@ class Contender:
                 raise created
             else:
                 self._take(*cast("tuple[str, Stat]", created))
-                return listed if isinstance(listed, list) else await self.list()
+                return listed if isinstance(listed, list) else await self.list_names()
 
     async def _delete_unused(self, directories: Sequence[str], made: Sequence[object]) -> None:
         """Delete the directories that were just created: the cell never deletes a container that had no child."""
@@ -173,7 +171,7 @@ class Contender:
             refused.set_exception(error)
             return refused
 
-    async def list(self) -> list[str]:
+    async def list_names(self) -> list[str]:
         """Return the names in the directory, retrying until the cell responds."""
         while True:
             try:

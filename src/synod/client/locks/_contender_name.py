@@ -7,8 +7,6 @@ A value or another write would add a cost to every lock. The task distinguishes 
 a session.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Refuses a lock that shares its path with a lock of another library, because the two would not exclude each other."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -10,8 +10,6 @@ All three are held in the same way, so they share `Hold`. A hold has four parts:
 | reaper (`_hold_reaper`) | deletes the znode if the hold was lost and the application never releases it |
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

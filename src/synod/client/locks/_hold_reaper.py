@@ -13,8 +13,6 @@ lease, and the znode then keeps blocking other clients. What happens next depend
 Each `Hold` has one reaper. Start with `HoldReaper.noticed`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

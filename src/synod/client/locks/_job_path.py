@@ -1,7 +1,5 @@
 """Maps a job name to the path of its record, for libraries that allow arbitrary strings as job names."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from synod.base import JOBS_PATH

@@ -33,8 +33,6 @@ and `znodes/_directory` creates and deletes the directory. Rare races are handle
 Ref: Burrows 2006 s2.4 (sequencers), s2.8 (jeopardy); Hunt 2010 s2.4 (simple locks without herd effect).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -449,7 +447,7 @@ class Lock:
                     self.has_waited = True
                     with expiring_at_refusal(self._cell, limit):
                         await self._wait_gone(blocker)
-                        names = await contender.list()
+                        names = await contender.list_names()
             except SessionExpired:
                 await self._cell.wait_connected()
             else:
@@ -471,7 +469,7 @@ class Lock:
             except SessionExpired:
                 await self._cell.wait_connected()
                 continue
-            _, names = await asyncio.gather(contender.leave(), contender.list())
+            _, names = await asyncio.gather(contender.leave(), contender.list_names())
             if self._blocker(_NEXT_NUMBER, [name for name in names if name != contender.name]) is not None:
                 return
 

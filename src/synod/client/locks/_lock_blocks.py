@@ -12,8 +12,6 @@ In the normal case, a block acquires the lock, `_Block._cancel` cancels the bloc
 `Claim` cancels its block with `asyncio.timeout`, which is simpler but does not cover these cases.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import ContextVar

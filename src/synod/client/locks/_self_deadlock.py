@@ -9,8 +9,6 @@ that locks one path through two `Lock` objects would hang. `fences/_lock_owner` 
 | an earlier `acquire` | `LocalProtocolError` | `acquire` waits, because another task may release the lock |
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final

@@ -17,8 +17,6 @@ behind. Only records below `/jobs` are swept.
     `Cell.claim` with `due`                              never
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final

@@ -4,8 +4,6 @@ Only the session uses this module, where requests are encoded and responses are 
 watches, recipes and error messages, has the paths that the application uses. Sans-IO.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

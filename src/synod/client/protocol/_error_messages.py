@@ -3,8 +3,6 @@
 Each message says what happened, whether the request was applied, and what to do next.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import NoAuth, SynodError, TooOld, error_for_code, printable, shortened

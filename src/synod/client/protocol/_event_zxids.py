@@ -4,8 +4,6 @@ A replica sends the zxid only with the last event of a transaction, so the event
 Apache ZooKeeper sends no zxid before version 3.9.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from synod.wire import WatcherEvent

@@ -3,8 +3,6 @@
 This module does no I/O; the random generator is an argument.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

@@ -8,8 +8,6 @@ Apache ZooKeeper's servers respond to pings without contacting their leader, eve
 from it. With ZooKeeper, only an acknowledged write proves that the session is alive, and the lease is half as long.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

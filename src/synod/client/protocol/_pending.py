@@ -1,7 +1,5 @@
 """A request that awaits its response, and the events that a `Session` reports to its host."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, Literal, NamedTuple
 

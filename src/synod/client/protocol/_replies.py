@@ -4,8 +4,6 @@ The server does not limit the length of a list of children. If a reply is longer
 header is returned. That request fails, while the connection and all other requests are unaffected.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NamedTuple
 

@@ -25,8 +25,6 @@ Ref: Burrows 2006 s2.8 (KeepAlives, jeopardy, grace period); Hunt 2010 s2.2 (FIF
 Differs: Chubby's master grants each lease; here the lease is the negotiated timeout less a margin for clock drift.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

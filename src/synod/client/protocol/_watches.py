@@ -11,8 +11,6 @@ A *tree* watcher gets every event at or below its path until the session ends. I
 Ref: Apache ZooKeeper 3.8, `ZKWatchManager.materialize`; `removeWatches` of its protocol.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import Final

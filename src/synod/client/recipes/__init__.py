@@ -11,8 +11,6 @@ result. A client needs up to two thirds of its session timeout to notice an unre
 last response until then.
 """
 
-from __future__ import annotations
-
 from synod.client import Election, Lock
 
 from ._barrier import Barrier, DoubleBarrier

@@ -13,8 +13,6 @@ Read `Barrier.wait`, then `DoubleBarrier` (which defines a round), `_wait_let_in
 Ref: Hunt 2010 s2.4 (double barrier); kazoo `recipe/barrier.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re
@@ -442,7 +440,7 @@ class DoubleBarrier:
                 if others is None:
                     others = await self._end_kazoos_round(contender)
                 await contender.leave()
-                while still := (others - {contender.name, READY}).intersection(await contender.list()):
+                while still := (others - {contender.name, READY}).intersection(await contender.list_names()):
                     if looks_once:
                         return False
                     await waiting.wait_gone(self._cell, waiting.child_of(self.path, max(still)))
@@ -462,7 +460,7 @@ class DoubleBarrier:
         while me.name:
             try:
                 names = _names((await self._cell.get(waiting.child_of(self.path, READY)))[0])
-                if me.name in names and names.isdisjoint(await me.list()):
+                if me.name in names and names.isdisjoint(await me.list_names()):
                     await self._delete_ready(me.name)
             except waiting.TRANSIENT_ERRORS as error:
                 with contextlib.suppress(SynodError):
@@ -475,7 +473,7 @@ class DoubleBarrier:
     async def _end_kazoos_round(self, me: Contender) -> frozenset[str]:
         """End a round that a kazoo client began as kazoo does: delete `ready`. Returns the names of its members."""
         await self._delete_ready("")
-        return frozenset(await me.list())
+        return frozenset(await me.list_names())
 
     async def _delete_ready(self, name: str) -> None:
         """Delete `ready` if it names this member. Without a name, delete only kazoo's, which is empty."""

@@ -4,8 +4,6 @@ For any kind of lock, use `synod.client.BlockingLock`, as in
 `BlockingLock(cell, Semaphore(cell.cell, "/leases", 3))`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar

@@ -6,8 +6,6 @@ Differs: ZooKeeper's recursive watches would need only one watch, but they miss 
 watches do not, because they are restored with the last zxid that the client has seen.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping

@@ -4,8 +4,6 @@ Read `Counter._try_to_add`, then `_may_have_happened`. The number is stored as A
 Ref: Hunt 2010 s2.2 (conditional set by version); kazoo `recipe/counter.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import weakref

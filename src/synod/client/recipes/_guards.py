@@ -5,8 +5,6 @@ a write computed from it could overwrite another holder's update. Start with `Sq
 Ref: Burrows 2006 s2.4 (a server checks that the sequencer is the most recent it has seen).
 """
 
-from __future__ import annotations
-
 import contextlib
 import operator
 import threading

@@ -11,8 +11,6 @@ Differs: kazoo removes an item if the claim's znode contains its client's id. He
 claim can remove it, so a client whose session has expired cannot remove another client's claim.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Sequence

@@ -15,8 +15,6 @@ A contender of 0.11.0 states no limit. A holder of kazoo's semaphore has no plac
 as an earlier contender, whose limit is the data of the directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

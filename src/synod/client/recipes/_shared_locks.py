@@ -3,8 +3,6 @@
 Each is a `Lock` with a different rule for which earlier contenders it waits for.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, ClassVar
 
 from synod.base import LOCK_MARK, READ_LOCK_MARK

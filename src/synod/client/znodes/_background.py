@@ -17,8 +17,6 @@ a process with only jobs or settings has no entry. Loops that run the applicatio
 context.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context

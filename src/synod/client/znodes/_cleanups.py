@@ -1,7 +1,5 @@
 """Keeps a call from running into the leftovers of an earlier call that was canceled, and is still being undone."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

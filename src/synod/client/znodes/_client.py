@@ -5,7 +5,6 @@ itself built on znodes.
 """
 
 # ruff: noqa: ASYNC109 - the signatures are those of `Cell`
-from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence

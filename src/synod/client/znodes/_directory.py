@@ -19,8 +19,6 @@ its items have been consumed.
 Read `make_directory`, `missing_containers`, `EmptyDirectories`, then `renew_directory`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

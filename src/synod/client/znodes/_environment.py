@@ -9,8 +9,6 @@ A job's record has its owner in a field. A directory, such as that of a service,
 Data from releases that recorded no owner belongs to the first environment that uses it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

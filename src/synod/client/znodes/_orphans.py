@@ -18,8 +18,6 @@ An orphan remains until its session ends in these cases:
   client recognizes its znode by the data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

@@ -4,8 +4,6 @@ The report is an ephemeral znode, and not a part of an instance's entry. The loo
 with only jobs or settings has no entry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

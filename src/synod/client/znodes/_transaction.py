@@ -1,7 +1,5 @@
 """`Transaction`: collects changes and applies them atomically."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
 from typing import Self

@@ -1,7 +1,5 @@
 """Creates and deletes several levels of znodes, with a request for each znode."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

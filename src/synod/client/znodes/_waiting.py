@@ -6,8 +6,6 @@ missing znode. A watch on a path that is never created again would last as long 
 the number of watches.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Coroutine, Iterator

@@ -6,8 +6,6 @@ missed intermediate states. They restart when a znode is recreated, so after a c
 event is compared too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING, NamedTuple, Self

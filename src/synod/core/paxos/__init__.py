@@ -55,8 +55,6 @@ and handles the messages, which `_messages` lists. docs/internals/protocol.md sp
 Ref: Lamport 1998, 2001; van Renesse & Altinbuken 2015; Chandra, Griesemer & Redstone 2007.
 """
 
-from __future__ import annotations
-
 from ._codec import decode, encode
 from ._host import Durable, LogRead, Note, PaxosReady, Write
 from ._messages import (

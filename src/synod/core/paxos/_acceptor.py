@@ -36,8 +36,6 @@ The implementation differs from the paper in three ways:
   Promising more is always safe, and it keeps every entry at or below the promise.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import Ballot, Entry, Slot, invariant

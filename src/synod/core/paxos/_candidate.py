@@ -14,8 +14,6 @@ arrives in chunks, and the candidate requests each chunk with another Prepare. O
 Ref: Lamport 2001 s2.2 (P2c) and s3 (a leader executes phase 1 for infinitely many instances at once).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import Ballot, Entry, Micros, ReplicaId, Slot, invariant, is_change

@@ -8,8 +8,6 @@ response size to the link (`_ResponseSizer`), and a replica that receives a late
 it would request the same slots again while they are still in transit, and never catch up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

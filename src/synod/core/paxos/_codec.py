@@ -4,8 +4,6 @@ Integers are big-endian and unsigned. Malformed input raises only RemoteProtocol
 mistaken for a local one.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -23,8 +23,6 @@ Ref: Ongaro 2014 s9.6 (pre-vote); Ng, Haridi & Carbone 2023 (Omni-Paxos: quorum-
 partial partitions).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import Ballot, Micros, ReplicaId, Rng, invariant

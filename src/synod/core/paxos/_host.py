@@ -4,8 +4,6 @@ At startup, the host passes in the content of the log as `Durable`. After each b
 `Paxos.ready` and carries out the resulting `PaxosReady`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

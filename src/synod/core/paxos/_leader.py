@@ -13,8 +13,6 @@ The peers' responses also show whether the leader is still connected to a quorum
 Ref: Lamport 2001 s3.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import Ballot, Entry, Micros, ReplicaId, Slot, invariant, is_change

@@ -16,8 +16,6 @@ The mark also determines the membership: `configuration` includes every membersh
 decide the slots past the mark, up to and including the next change.
 """
 
-from __future__ import annotations
-
 from synod.base import (
     BALLOT_ZERO,
     Ballot,

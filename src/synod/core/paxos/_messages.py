@@ -24,8 +24,6 @@ Messages are immutable. Those on the path of each write and read have a handwrit
 is not compiled. Their fields are `Final` instead of frozen, which would slow down every assignment in `__init__`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

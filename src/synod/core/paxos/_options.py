@@ -1,7 +1,5 @@
 """The timeouts and size limits of Paxos."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from synod.base import MILLISECOND, Micros, invariant

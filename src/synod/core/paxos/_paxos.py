@@ -38,8 +38,6 @@ for another role. "Gone" is the response that the leader is gone; see `_election
 | TakeOver     | becomes a candidate            |                                |                                |
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, Literal
 

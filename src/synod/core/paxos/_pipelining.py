@@ -9,8 +9,6 @@ does not delay all of them. A heartbeat that is queued behind a lot of data is n
 would be slow, and more slots in flight would only make that worse.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -5,8 +5,6 @@ Any two quorums of the same voters have a voter in common. The safety of Paxos d
 Ref: Lamport 1998 s2.1 (B2: any two ballots' quorums have a member in common).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Literal
 

@@ -26,8 +26,6 @@ read would first wait for another client's round trip. Late responses are harmle
 own ballot, and the id of a request contains a nonce of its process.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

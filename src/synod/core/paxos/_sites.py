@@ -12,8 +12,6 @@ No quorum needs a site, so the cell spends less on it than on any other peer. Th
 A site whose window is full misses slots, and fetches them at its own pace. Its age does not depend on heartbeats.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import SECOND, Configuration, Micros, ReplicaId

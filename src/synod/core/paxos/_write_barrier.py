@@ -27,8 +27,6 @@ waits for its disk.
 Ref: Lamport 2001 s2.5 (an acceptor records its intended response in stable storage before sending it).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import Ballot, Entry, Micros, ReplicaId, Slot, invariant

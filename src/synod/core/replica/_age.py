@@ -23,8 +23,6 @@ at least one new write in the cell. A voter that restarts and cannot reach a lea
 clients, however old that data is.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import MILLISECOND, SECOND, Micros, Slot

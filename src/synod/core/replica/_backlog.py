@@ -20,8 +20,6 @@ A leader hands over after five seconds of lag. If it has to do so again within t
 slow, so it waits twice as long.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Final

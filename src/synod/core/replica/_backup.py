@@ -15,8 +15,6 @@ to step 2.
 Reads and writes continue throughout.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import SECOND, Micros, Slot

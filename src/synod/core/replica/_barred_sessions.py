@@ -17,8 +17,6 @@ a client gains nothing by moving between them. A replica that restarts begins to
 Read `admits`, then `tick`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import CALLERS_PATH, MILLISECOND, SECOND, Micros

@@ -15,8 +15,6 @@ runs without the delay, with it, and without it again. The better setting stays 
 Limiting the delay to half of a slot's time gains nothing.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final

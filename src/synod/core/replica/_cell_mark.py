@@ -15,8 +15,6 @@ cell. Every ZooKeeper client sends the password when it reconnects, so the proto
 A *seat* is a member that votes or will vote. A password never changes, so it has the seats from when its session began.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

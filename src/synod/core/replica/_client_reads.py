@@ -7,8 +7,6 @@ reads are served. A sequential read needs no round while its session's lease is 
 Read `read`, `confirm`, then `answer`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from typing import TYPE_CHECKING, Final

@@ -39,8 +39,6 @@ smaller or rarer situations also delay its expiry:
   the longer timeout applies, counted from when the client was last seen.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import MILLISECOND, Micros, Slot

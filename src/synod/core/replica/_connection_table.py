@@ -7,8 +7,6 @@ so that one client cannot keep the host from serving its peers.
 Read `drain`, then `_drain_portion`.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A timer for the waits after a start, during which peers must have a chance to respond."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import MILLISECOND, Micros

@@ -7,8 +7,6 @@ A digest covers all znodes and sessions, at every 1,024th slot. The report names
 data is hashed again, so memory that was corrupted, and not written since, is detected at the next start.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import MILLISECOND, Micros, ReplicaId, Slot

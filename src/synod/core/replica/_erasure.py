@@ -18,8 +18,6 @@ The timer survives a restart without a record of its own: the first batch after 
 clock. The disk does not tell when the state last changed, so a start counts as a change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

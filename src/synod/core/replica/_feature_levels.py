@@ -10,8 +10,6 @@ peers reject it.
 Read docs/internals/decisions/membership.md first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ That is their writes, their session heartbeats, and the read index requests that
 replica is the leader, writes and heartbeats go directly to its `Leadership`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Final

@@ -12,8 +12,6 @@ The frontend calls `refusal` only for connections with limits, so other clients 
 Read `logged_in`, then `refusal`, then `tick`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import SECOND, Micros

@@ -25,8 +25,6 @@ thirds of their session timeout.
 Read `renew`, then `close_untrusted`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import MILLISECOND, Micros

@@ -44,8 +44,6 @@ silence was cleared without activity. An identity that a replica states for a cl
 activity, and clears the record only at feature level 1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final, Protocol

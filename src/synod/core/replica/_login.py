@@ -20,8 +20,6 @@ user's password never widens its rights. A client that knows the id and password
 over or close that session, as in ZooKeeper, but does not get the other user's rights.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -5,8 +5,6 @@ groups, numbered 1, 2, 3, ... under its boot count. The tree applies a group onl
 that origin. Resending is therefore always safe: to a new leader, after a lost connection, or after a timeout.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ of a new process therefore reports what the disk held at startup. A leader sends
 it reports its disk periodically.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 

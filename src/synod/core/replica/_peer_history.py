@@ -12,8 +12,6 @@ messages, and proves nothing.
 The marks share their record in the log with this disk's origin, and with an observer's staleness.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from typing import Final

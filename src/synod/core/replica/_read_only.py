@@ -20,8 +20,6 @@ older data than it has already seen, so clients that saw those writes are reject
 can read immediately.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from synod.base import MILLISECOND, SECOND, Micros, RemoteProtocolError

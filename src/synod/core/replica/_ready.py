@@ -5,8 +5,6 @@ response that depends on a log write appears only after `persisted` was called f
 it too early.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from synod.base import Ballot, Entry, ReplicaId, Slot

@@ -6,8 +6,6 @@ change is applied locally and a quorum of the new voters knows it. Read `wanted`
 A follower is not told when the leader rejects a change, so that request ends with `OPERATIONTIMEOUT`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """What a replica finds in its log at startup. `core.storage` implements both protocols."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 

@@ -21,8 +21,6 @@ Ordinary programs need a little more than their own paths:
 Read `Rights.refused`. It refuses every operation that it does not list, and every request that it cannot parse.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -22,8 +22,6 @@ least four times in `session.timeout_ms_min`. A read-only session holds no lock,
 is read.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container, Iterable
 from typing import Final

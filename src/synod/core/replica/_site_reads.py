@@ -4,8 +4,6 @@ A replica's disk does its jobs in order. When many sites return at once, each as
 snapshot. A write, or a read for a voter that catches up, then waits for one of those pieces, not for all.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from synod.core.paxos import LogRead

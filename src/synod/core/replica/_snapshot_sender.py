@@ -12,8 +12,6 @@ A snapshot is transferred in chunks of up to 128 KiB, one per round trip. With a
 most 1.6 MB/s.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import SECOND, Micros, ReplicaId, Slot

@@ -23,8 +23,6 @@ The snapshot is loaded in small steps that yield to other work. Pausing between 
 does not improve the latency of writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Final
 

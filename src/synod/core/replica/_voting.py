@@ -7,8 +7,6 @@ guarantee depends on this wait.
 Time in which the process was paused does not count toward the wait.
 """
 
-from __future__ import annotations
-
 from synod.base import Micros, ReplicaId
 from synod.core.paxos import Paxos
 

@@ -6,8 +6,6 @@ The header holds what a reader needs before it has read the snapshot: its length
 replicas computed for that slot. The checksums of the header and the snapshot together cover every byte.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator

@@ -14,8 +14,6 @@ Versions that predate the floor store only the start count. So a missing floor m
 it may have installed a snapshot; see `Boot.floor_of`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -3,8 +3,6 @@
 Ref: Chandra et al. 2007 s6.2 (a misspelled configuration silently lowered the fault tolerance of a cell).
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import zlib

@@ -1,7 +1,5 @@
 """The parts of the log's index: the segment files, and where each value is stored in them."""
 
-from __future__ import annotations
-
 from synod.base import Corruption, Entry, Slot
 from synod.base._internal import mark_acyclic
 

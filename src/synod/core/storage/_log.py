@@ -18,8 +18,6 @@ such as `snapshot-old.snap` is ignored.
 Read `append` for the hot path, and `_recover_segment` for how a torn write is distinguished from a corrupted record.
 """
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import re
@@ -685,7 +683,7 @@ class Log:
         return bool(self._segments) and self._segments[0].header.groups_before > 0
 
     @property
-    def bytes(self) -> int:
+    def size_bytes(self) -> int:
         """Size of the segments on the disk."""
         return sum(segment.size for segment in self._segments)
 

@@ -8,8 +8,6 @@ The server checks the directory, the log segments and the newest snapshot four t
 Files that are overwritten in place go unnoticed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import threading

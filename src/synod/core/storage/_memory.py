@@ -12,8 +12,6 @@ The crash model:
   reach the disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from synod.base import DataDirError, NoSpace, Rng, StorageError

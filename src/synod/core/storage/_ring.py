@@ -13,8 +13,6 @@ writes and syncs in a thread.
 Ref: io_uring_setup(2), io_uring_enter(2); Axboe 2019, "Efficient IO with io_uring".
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

@@ -22,8 +22,6 @@ previous group's checksum is an ordinary field: a CRC that is seeded with a valu
 Ref: Alagappan et al. 2018 (a torn tail must be distinguished from a corrupted record, or chosen values are lost).
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ file  := header | chunk* | trailer
 chunk := length u32, CRC u32, bytes          trailer := length 0, 0, blake2b-128 of all earlier bytes
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import re

@@ -16,8 +16,6 @@ starts on a full disk deletes its unfinished files, and starts without voting. I
 code 3: each start must be recorded, or peers could confuse its requests with those of its previous run.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -427,7 +425,7 @@ class Store:
     @property
     def log_bytes(self) -> int:
         """Size of the log on the disk."""
-        return self._log.bytes
+        return self._log.size_bytes
 
     def _require_alive(self) -> None:
         if self._dead is not None:

@@ -4,8 +4,6 @@ One call to the store may sync many times: a new segment takes up to twenty sync
 wrapper, so no sync is missed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ._files import File, FileSystem

@@ -4,8 +4,6 @@ The log since the latest snapshot can be larger than the state. If a start loade
 memory limit could be killed at every start.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import Ballot, Entry, Slot

@@ -6,8 +6,6 @@ A second reader would drift away from the first. A snapshot's records are checke
 snapshot that was wrong before its checksums were computed is only noticed when a replica loads it.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

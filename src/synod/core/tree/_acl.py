@@ -4,8 +4,6 @@ Nearly every znode has the open ACL, so the usual check is a single bitwise test
 handles all other cases. Equal ACLs share one object.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -23,8 +23,6 @@ Read `encode_batch`, `encode_group` and `encode_slice`, then `parse_batch`, whic
 anything is applied.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 from collections.abc import Sequence

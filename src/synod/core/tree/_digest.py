@@ -11,8 +11,6 @@ Each freeze starts a new *era*. An entity whose era is at least that of the last
 An entity whose era is between the last two freezes is in the frozen set.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from typing import Final

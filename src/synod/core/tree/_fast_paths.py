@@ -4,8 +4,6 @@ A fast path handles a request only in the common case, and must then behave exac
 falls back to `PlainTree`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final

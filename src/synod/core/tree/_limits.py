@@ -5,8 +5,6 @@ different versions, so it requires a new feature level. The `..._WORK` values ar
 much is applied in one call.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 MULTI_OPS_MAX: Final = 8_192

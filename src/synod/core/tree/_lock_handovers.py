@@ -7,8 +7,6 @@ The times are local to each replica. No reply, digest or snapshot depends on the
 after the snapshot that it has started from. A holder without a time here is shown with the age of its znode.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from operator import itemgetter
 from typing import Final

@@ -5,8 +5,6 @@ starts empty after a restart. No reply, digest or snapshot depends on it. Nothin
 own znodes or closes its session, so an ordinary release costs nothing.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import islice
 from typing import Final

@@ -4,8 +4,6 @@
 the configuration as JSON, with the feature level and the addresses recorded in the log.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 

@@ -7,8 +7,6 @@ one, and RUNTIMEINCONSISTENCY for those after it.
 Ref: section "Multi" of ZooKeeper's protocol.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Validates znode paths, given as bytes, and finds their parents."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

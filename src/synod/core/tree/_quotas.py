@@ -10,8 +10,6 @@ from it.
 A znode counts only toward the deepest quota above it. Read `Quotas.above` first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

@@ -6,8 +6,6 @@ body of the reply, or an error code (a negative int).
 Read `Reader.answer` and `_body` first, which dispatch the operations.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Final

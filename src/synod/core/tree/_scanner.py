@@ -3,8 +3,6 @@
 When a `Scanner` runs out of bytes, it returns harmless values and sets `bad`, which the caller checks once at the end.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """A client's session in the replicated state."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -11,8 +11,6 @@ Only `attach` and `detach` add and remove znodes. They also update the indexes t
 children, ephemerals, containers and counts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final

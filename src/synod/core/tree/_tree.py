@@ -17,8 +17,6 @@ No bytes from a client can cause an exception here. After `UnknownCommand` or `I
 stop.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final, Protocol
 

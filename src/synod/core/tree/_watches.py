@@ -19,8 +19,6 @@ Differs: if a client may not read the znode, ZooKeeper withholds the event but c
 client never gets another event. Here the watch remains, and fires once the client may read the znode (`revealed`).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from typing import Final, Protocol

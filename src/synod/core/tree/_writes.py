@@ -7,8 +7,6 @@ the watches. If an operation of a multi fails, `roll_back` undoes the earlier on
 Read `Writer.create` first.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base._internal import next_version

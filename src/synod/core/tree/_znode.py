@@ -3,8 +3,6 @@
 Read `Znode` first. `stat_bytes` encodes its fields as the 68 bytes of a stat.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

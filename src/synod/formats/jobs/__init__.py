@@ -5,8 +5,6 @@ znodes, for `synod jobs` and the dashboard alike, and `_control` pauses, resumes
 This package opens no connection, so a replica can use it without loading the client.
 """
 
-from __future__ import annotations
-
 from ._control import ACTIONS, START_S, Action, control
 from ._processes import MEMBERS, Processes, member_data, processes_of
 from ._record import DEATHS_MAX, JobRecord, PastRun, Request

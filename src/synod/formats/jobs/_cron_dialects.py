@@ -4,8 +4,6 @@ An expression that is already standard stays the same character for character, b
 Ambiguous forms are not translated: they fail to parse, and `advice` says what to write.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

@@ -8,8 +8,6 @@ died, and the run was interrupted.
 Start with `JobRecord.begin`. `client/locks/_claim` writes the records.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping, Sequence

@@ -10,8 +10,6 @@ computes local wall-clock times, because it implements these rules only for five
 Start with `Cron.after`, then `latest`. All times are seconds since 1970.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass

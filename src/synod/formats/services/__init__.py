@@ -1,7 +1,5 @@
 """The znodes of services: the entries of instances, the shard table, drain requests and reports."""
 
-from __future__ import annotations
-
 from ._application import APPLICATION_VARIABLE, ApplicationPhase, ApplicationState
 from ._drain import DrainRequest
 from ._instance import SERVED_MARK, CopyState, Instance, decode_suspects, encode_suspects, process_of

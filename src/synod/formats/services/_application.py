@@ -1,7 +1,5 @@
 """The file in which `synod run --join` tells its replica whether the machine serves the application."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """`/drains/SERVICE/INSTANCE`: an operator's request that an instance take no new requests."""
 
-from __future__ import annotations
-
 import json
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 This is not part of the instance's entry, because a replacement has no entry until its copy is loaded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

@@ -6,8 +6,6 @@ Weight 0 means that the instance is draining. `registration` is a random id of t
 see `process`, `version` and `synod`. Unknown members are ignored, so that a later version can add some.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

@@ -6,8 +6,6 @@
 /refusals/RANDOM             a `Refusal`, whether or not someone is looking
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -8,8 +8,6 @@ In the cell, a table is JSON: 1 KB for 256 shards, 14 KB for 4,096 shards and 10
     {"instances": ["a", "b"], "owners": [0, 1, 1, null, ...]}      one index for each shard; null means no owner
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass

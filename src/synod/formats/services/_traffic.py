@@ -7,8 +7,6 @@ The counts of a route are a list, so that reports stay small and can be added up
 Releases must agree on these positions and on the buckets. A later release may append further numbers.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum

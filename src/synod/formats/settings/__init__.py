@@ -1,7 +1,5 @@
 """The znodes of settings: published versions, and what instances tell about their class."""
 
-from __future__ import annotations
-
 from synod.formats.settings import _paths as paths
 
 from ._document import Version, edits

@@ -11,8 +11,6 @@ Secrets come only from the environment, because every reader of the znode would 
 them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace

@@ -6,8 +6,6 @@
 A shape is the table of `framework.settings._shape`, which is opaque here.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import NamedTuple

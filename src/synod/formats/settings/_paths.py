@@ -4,8 +4,6 @@
 instance applies it to the value that `pool` has otherwise, so the other values of the group keep their defaults.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping
 from typing import Any

@@ -10,8 +10,6 @@ credentials and the query of a URL, a token      the text itself
 Arguments are also part of a call's key, and its error may quote them, so what is hidden in the arguments is hidden there too.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -6,8 +6,6 @@ type have more than `MESSAGES_MAX` messages, they form one group, as in `KeyErro
 Calls are counted without parsing their arguments, which may be large. One call of each group is parsed to hide its secrets.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Final, NamedTuple

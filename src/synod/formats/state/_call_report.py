@@ -1,7 +1,5 @@
 """What operators are told about a stored call, and what a retry does, for `synod state` and the dashboard alike."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple

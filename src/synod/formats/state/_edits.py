@@ -7,8 +7,6 @@ version   value           written by
 2         `EditOutcome`   that instance
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping, Sequence

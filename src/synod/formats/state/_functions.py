@@ -1,7 +1,5 @@
 """`/state/NAME/functions`: what the keyed functions of the latest start accept, and which pending calls they cannot run."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@
 /state/NAME/types   `KeyTypes`, as a JSON object
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

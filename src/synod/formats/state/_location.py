@@ -1,7 +1,5 @@
 """`/state/NAME/location`: which store holds a state, and whether a command has left the state incomplete."""
 
-from __future__ import annotations
-
 import json
 from typing import Final, NamedTuple
 

@@ -13,8 +13,6 @@ The counts are a list with the positions of a route's counts in `formats.service
     BUCKETS        of each latency bucket, from here on
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ ZooKeeper lists its expired znodes, and later deletes whatever then has their pa
 never see an expired key. Readers judge a key by its value's `ttl_ms`, and synod's processes delete the expired keys.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import UserError

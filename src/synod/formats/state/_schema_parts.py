@@ -3,8 +3,6 @@
 Each program walks a schema in its own way, and uses these functions at each part. Whatever has another form counts as absent.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from synod.formats import list_of

@@ -3,8 +3,6 @@
 The znode is in the cell for either store. `conversion/_json_schema` describes how a schema differs from pydantic's.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from synod.formats import compact_json, list_of, number_of, objects_of, read_object, text_of

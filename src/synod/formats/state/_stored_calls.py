@@ -10,8 +10,6 @@ bucket whose owner delivers it. A call keeps its ID for life, and is stored unde
 aside has failed and is due in the year 2286.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The quota of a directory of keys, responses or calls."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ rules, because `update` gives a rule the whole view. Zones are part of `Endpoint
 to the caller, which holds the picks.
 """
 
-from __future__ import annotations
-
 from ._balancer import Balancer, BalancerOptions, Member, MemberStatistics, NoEndpoint, Pick, Policy, Reason
 from ._health import Health, HealthOptions, HealthState
 from ._measured import PeakEwma, Weighted

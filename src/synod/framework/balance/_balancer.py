@@ -3,8 +3,6 @@
 Start with `Balancer.pick`. A balancer is not thread-safe: threads that share one need a lock around each call.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, field

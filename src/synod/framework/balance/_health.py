@@ -35,8 +35,6 @@ not protect an endpoint that keeps failing while another one has five successes 
 be enough: a route that fails everywhere would then move all load to the last endpoint.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What other packages use of the balancer. `synod.balance` publishes every name of the package itself."""
 
-from __future__ import annotations
-
 from ._view import AliasedView
 
 __all__ = ["AliasedView"]

@@ -3,8 +3,6 @@
 Read `Weighted.choose` first. Only successes are timed, because a broken endpoint often fails fast.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from statistics import median

@@ -1,7 +1,5 @@
 """Create policies and rules by name."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import Rng, UserError

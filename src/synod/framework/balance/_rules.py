@@ -3,8 +3,6 @@
 Read `RoundRobin` first. A rule gets only endpoints that may receive the request. Each balancer has its own rule.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Sequence

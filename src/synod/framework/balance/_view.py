@@ -3,8 +3,6 @@
 This module does not know how endpoints are discovered, or how requests are sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum

@@ -2,8 +2,6 @@
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import contextlib
 import json
 from typing import Any

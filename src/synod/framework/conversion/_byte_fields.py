@@ -6,8 +6,6 @@ field tries its spellings in turn until its bytes come back. Text comes first, s
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any

@@ -6,8 +6,6 @@ for a violation that the stored record does not have already. So an overdrawn ac
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools

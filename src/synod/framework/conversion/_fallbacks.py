@@ -16,8 +16,6 @@ If the field rejects all other values, an alias and a fallback look the same, an
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import enum

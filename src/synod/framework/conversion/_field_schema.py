@@ -2,8 +2,6 @@
 
 # ruff: noqa: ANN401 -- a schema can have any shape
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import enum

@@ -15,8 +15,6 @@ A field that declares its `Lookup` needs neither of the last two rows. It must d
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools

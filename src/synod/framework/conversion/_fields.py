@@ -1,7 +1,5 @@
 """A uniform view of the fields of pydantic models, dataclasses and typed dictionaries."""
 
-from __future__ import annotations
-
 import dataclasses
 import types
 import typing

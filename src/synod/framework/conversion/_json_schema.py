@@ -22,8 +22,6 @@
 
 # ruff: noqa: ANN401 -- pydantic's schemas
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import enum

@@ -1,7 +1,5 @@
 """`Lookup`, with which a field declares whether its validators apply to filters and IDs."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import functools

@@ -19,8 +19,6 @@ While a deploy adds a field, one side's class lacks it. Such a field is dropped 
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import json

@@ -6,8 +6,6 @@ message is new input, and all of those hold for it. Its shape also says which me
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import enum

@@ -24,8 +24,6 @@ a sender's type and a receiver's type have equal shapes, nothing can get lost be
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import datetime as dt
 import enum
 import functools

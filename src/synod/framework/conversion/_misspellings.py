@@ -1,7 +1,5 @@
 """Tells a misspelled field of a dataclass, such as `balence`, from an attribute for display, such as `liked` beside `likes`."""
 
-from __future__ import annotations
-
 import difflib
 import functools
 import types

@@ -9,8 +9,6 @@ This module never rejects a value. It returns None, and `checked_dump` then conv
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import datetime as dt
 import enum
 import functools

@@ -6,8 +6,6 @@ proves nothing: it is only a reason to try the stored values.
 
 # ruff: noqa: ANN401 -- an annotation can be anything
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import enum

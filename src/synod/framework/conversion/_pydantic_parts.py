@@ -1,7 +1,5 @@
 """Warns if the installed pydantic lacks one of the undocumented parts that this package reads."""
 
-from __future__ import annotations
-
 import functools
 import sys
 from typing import Final

@@ -7,8 +7,6 @@ translated accepts everything.
 
 # ruff: noqa: ANN401 -- pydantic's schemas
 
-from __future__ import annotations
-
 import functools
 import operator
 from collections.abc import Callable

@@ -6,8 +6,6 @@ exposes unknown fields therefore gets no details, and a warning instead.
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 from typing import Any
 
 from synod.framework.conversion import _dump, _load

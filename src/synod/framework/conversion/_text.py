@@ -1,7 +1,5 @@
 """The canonical text of a value in a key. It is a stored format: instances of all versions must produce the same one."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum

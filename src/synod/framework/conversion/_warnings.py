@@ -1,7 +1,5 @@
 """Reports what a conversion cannot preserve. Such values are converted with a warning."""
 
-from __future__ import annotations
-
 import functools
 import logging
 

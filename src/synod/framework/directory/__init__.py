@@ -8,8 +8,6 @@ which key a path has                             `_templates`
 how a process of too old a release is noticed    `_old_instances`
 """
 
-from __future__ import annotations
-
 from ._directory import CALLER_PREFIX, ROOT, Directory, Settings
 from ._instances import InstanceEntry
 from ._old_instances import read_instances, refuse_old_instances

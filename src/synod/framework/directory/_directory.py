@@ -3,8 +3,6 @@
 Instances and callers use the same view. `Directory.owner_of` looks up the instance that should own a key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -4,8 +4,6 @@ An entry is an ephemeral znode whose name no other process uses. It can therefor
 checking who owns it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ A process that would use a service's keys or data refuses to start, and a comman
 later cannot be kept out, since its code has no such check. `Directory` then logs an error, and the running instances continue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

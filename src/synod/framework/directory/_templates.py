@@ -17,8 +17,6 @@ A key is text here: `/items/5` and `/items/05` are two keys. Instances give type
 (`synod.framework.service.routes._key_table`). Callers of every version parse these templates, so their syntax must not grow.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count, islice

@@ -12,8 +12,6 @@ So the expression at the key's position in the returned tuple decides. If a func
 `lambda a, b: close(a, b)` does, that function's tuple decides. It is not known which `return` has run, so all of them count.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 from collections.abc import Callable, Iterator

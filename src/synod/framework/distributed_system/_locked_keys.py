@@ -7,8 +7,6 @@ Such a lock may have been held for long, and lost unnoticed, so its early read i
 key's version. A call that ends without a commit must read the key again before it tells its caller anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Mapping, Sequence

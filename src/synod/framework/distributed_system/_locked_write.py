@@ -15,8 +15,6 @@ The task itself can be canceled too, because `asyncio.run` cancels all tasks at 
 server may still be running the write. So the key then stays locked until the time limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """A write to named nodes. None of the caller's code runs, so it stays on the event loop. Start with `write_value`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

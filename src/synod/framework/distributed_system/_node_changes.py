@@ -1,7 +1,5 @@
 """Changes a system's nodes, their weights and its policy while requests run."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -3,8 +3,6 @@
 `synod.state()` and the HTTP client belong to the web framework, so only a system with such nodes imports this module.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from contextlib import AbstractContextManager

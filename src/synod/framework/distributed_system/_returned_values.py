@@ -13,8 +13,6 @@ Only the instructions that load, store, call or build a value have a rule of the
 height by its *effect*, which `dis.stack_effect` reports. It drops slots from the top, or adds `UNKNOWN` ones. So `a + b` counts as `a`.
 """
 
-from __future__ import annotations
-
 import dis
 import re
 from dataclasses import dataclass

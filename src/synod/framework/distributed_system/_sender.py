@@ -14,8 +14,6 @@ A write under a lock outlasts a caller that stops waiting: see `LockedWrite`.
 Start with `HttpSender.send`, then `_HttpCall.follow`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -3,8 +3,6 @@
 Both come from the web framework, so a system with named nodes does not import this module.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 
 from synod.client import Cell

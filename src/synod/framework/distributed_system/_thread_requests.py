@@ -1,7 +1,5 @@
 """The steps of a blocking request that run in the calling thread, because they call a node function."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -14,8 +14,6 @@ A subclass that overrides `process_request` gets no sharing, because it may chec
 Start with `Update.run`, which is the caller's side, and then `_KeyUpdates._serve`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

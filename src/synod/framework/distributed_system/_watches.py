@@ -3,8 +3,6 @@
 An iterator passes its latest result back to its source. So a result that an interrupt has kept from the caller is returned again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import weakref

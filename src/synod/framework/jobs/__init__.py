@@ -8,8 +8,6 @@ the claim (see `Cell.claim`). The cell remembers the last claimed tick of each j
 when, and `_scheduler` carries that out. `_once` and `_leader` run the other two kinds.
 """
 
-from __future__ import annotations
-
 from synod.formats.jobs import MEMBERS, NeverDue, Schedule, parse_schedule
 
 from ._alembic import migrate_once

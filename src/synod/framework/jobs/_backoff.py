@@ -1,7 +1,5 @@
 """The backoff after an error from the cell. Jobs retry indefinitely, so that they survive any outage."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 Every claim makes the same check. Doing it first turns a job that would fail at 3 a.m. into an application that does not start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence

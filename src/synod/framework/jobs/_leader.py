@@ -6,8 +6,6 @@ A function that fails is restarted in the same process. After `_ERRORS_MAX` erro
 because the machine may be the cause.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

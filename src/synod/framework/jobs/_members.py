@@ -7,8 +7,6 @@ A *build* is a hash of the jobs and their schedules. Members with the same build
 that during a rollout new jobs start immediately and old jobs keep running.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -5,8 +5,6 @@ outcome from the record. If the work succeeded, they continue. If it failed, the
 so that N processes do not fail one after another. If the process died, the next process takes over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Report a run that takes too long while it is still running: a hung run blocks its job in every process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator

@@ -20,8 +20,6 @@ schedule, and neither release corrects the other's record.
 Start with `next_tick`, then `Planner.step`. Times are seconds since 1970, on this process's clock.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Checks the types of the arguments from which users make a schedule. `synod.formats.jobs` computes the ticks."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from synod.client._internal import arguments

@@ -1,7 +1,5 @@
 """The OpenTelemetry span and metrics of a job run: see docs/reference/metrics.md."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Recognize a time zone setting that a user may expect schedules to follow. Schedules default to UTC on every machine."""
 
-from __future__ import annotations
-
 import re
 import time
 

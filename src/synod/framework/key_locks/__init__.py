@@ -3,8 +3,6 @@
 `_lock_paths` finds a key's lock, and `_timed_locks` limits the waits for it.
 """
 
-from __future__ import annotations
-
 from ._lock_paths import LOCKS, MARKER, NAMESPACE_DEFAULT, Key, key_bytes, key_name, key_text, lock_path
 from ._timed_locks import (
     REQUEST_LOCK,

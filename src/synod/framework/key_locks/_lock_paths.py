@@ -5,8 +5,6 @@ Every key has a path of valid length, and different keys have different paths. A
 two applications that use different types for one key must still exclude each other. A UUID is its text with hyphens.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 from urllib.parse import quote_from_bytes, unquote

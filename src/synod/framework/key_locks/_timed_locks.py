@@ -1,7 +1,5 @@
 """Acquires and releases a lock on time, even if the cell does not respond."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -3,8 +3,6 @@
 `_balancers` gives the policies of `balance` a clock and randomness. `_attempts` limits the retries of a request.
 """
 
-from __future__ import annotations
-
 from ._attempts import CONNECT_S, CONNECT_SOON_S, Attempts, outcome_of_status
 from ._balancers import CONNECTIONS_MAX, PolicyChoice, make_balancer, now_micros
 

@@ -13,8 +13,6 @@ An instance that is *full* responds with 503 and `synod-applied: no`. The reques
 429 is about the caller, so neither is repeated.
 """
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Creates balancers that run in real time."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

@@ -7,8 +7,6 @@ what a run's outside effects and its response wait for     `_gate`, `_block_stat
 the keys that synod generates, and how messages name them  `_creation`, `_generated_keys`, `_shown_names`
 """
 
-from __future__ import annotations
-
 from ._block_status import UNSETTLED_BLOCKS, BlockStatus
 from ._creation import CREATION_KEY, creation_key, is_creation_key, is_resource_key
 from ._gate import Gate

@@ -11,8 +11,6 @@ A block is *unsettled* while it is open, and after it has discarded its writes. 
 unsettled blocks. `stores._transaction` fills that list, and `http.asgi._held_success` reads it to hold or replace the response.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ The new resource has no id yet, so the key is derived from the request. Retries 
 key and exclude each other, while different creations run in parallel.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

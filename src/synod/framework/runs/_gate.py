@@ -1,7 +1,5 @@
 """Makes the effects of a pipelined write wait until the state that the write has seen is durable."""
 
-from __future__ import annotations
-
 import asyncio
 
 from synod.base import UserError

@@ -1,7 +1,5 @@
 """The idempotency keys that synod generates for its own retries. They are secrets, because they decrypt the stored response."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

@@ -6,8 +6,6 @@ a paused process can break that. The database then has to reject the stale write
 Only the code that starts a run assigns its fields. Other packages report to it through its `note_` and `attach_` methods.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import time

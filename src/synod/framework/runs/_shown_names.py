@@ -1,7 +1,5 @@
 """What messages call a run and its key. Without the key of a resource, they name the task or the route."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ._creation import is_resource_key

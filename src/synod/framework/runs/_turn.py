@@ -1,7 +1,5 @@
 """What the code inside a run may know of the parts that control the run. `shards` has their implementations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Protocol
 

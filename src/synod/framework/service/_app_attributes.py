@@ -1,7 +1,5 @@
 """The attributes of a wrapped application, so that `app = synod.Service("shop", app)` hides nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from synod.framework.http.asgi import App, layer_with

@@ -4,8 +4,6 @@ A function or an unknown class hides what it wraps, so such an application count
 another service. Other services of the process must not get the table, because it would turn their writes into transactions.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """Gives the requests of Django's test client their keys. That client calls the views directly, and bypasses the service."""
 
-from __future__ import annotations
-
 import importlib
 import secrets
 from collections.abc import Callable

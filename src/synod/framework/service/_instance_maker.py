@@ -5,8 +5,6 @@ A service has one *regular* instance, which joins the other instances. Before th
 declarations. So those keys are provisional, and the regular instance decides them again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """What the commands and the runner use of a service. `synod.service` publishes every name of the package itself."""
 
-from __future__ import annotations
-
 from synod.framework.http.asgi import READY_PATH
 from synod.framework.http.serving import HAS_REPLICA, PORT_SERVED, served_directly
 

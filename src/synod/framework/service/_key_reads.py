@@ -4,8 +4,6 @@
 otherwise serialize those writes. A function with `busy="share"` is no substitute, because it forbids a restart.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from typing import Any, TypeVar

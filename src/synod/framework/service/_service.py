@@ -9,8 +9,6 @@ This module is the public API, and connects the parts that do the work:
     `_app_attributes`                                      forwards attributes to the application
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence

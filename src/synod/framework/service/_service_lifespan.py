@@ -1,7 +1,5 @@
 """Ties a service's instance to the lifespan of its application, and stops the lifespan's jobs before the instance leaves."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

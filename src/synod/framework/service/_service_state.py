@@ -1,7 +1,5 @@
 """What a service has declared about its stored data: the store, the mode of its writes, and what it queries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from synod.base import UserError

@@ -1,7 +1,5 @@
 """Connects the tables of a service to its keys, its functions and its instance."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

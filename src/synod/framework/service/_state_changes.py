@@ -1,7 +1,5 @@
 """The iterator of `Service.changes`. It is a class because a generator would end when one of its steps times out."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Mapping

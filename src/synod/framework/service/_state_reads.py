@@ -1,7 +1,5 @@
 """`Service.watch` and `Service.changes`, and what every read of stored records or state begins with."""
 
-from __future__ import annotations
-
 import logging
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping

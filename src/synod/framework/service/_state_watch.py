@@ -4,8 +4,6 @@ It adds no route or wire format, so the application controls authentication. A w
 shard does not interrupt it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

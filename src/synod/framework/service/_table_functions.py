@@ -3,8 +3,6 @@
 A `tasks.StoredFunction` stores the calls that are sent, and runs them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import inspect

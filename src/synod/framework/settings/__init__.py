@@ -6,8 +6,6 @@ instance validate a change first. `_shape` describes the class to tools that can
 input according to that description.
 """
 
-from __future__ import annotations
-
 from synod.formats.settings import Version
 
 from ._errors import Invalid

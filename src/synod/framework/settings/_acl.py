@@ -1,7 +1,5 @@
 """ACLs for the znodes below the settings, such as the history. Znodes do not inherit their parent's ACL."""
 
-from __future__ import annotations
-
 from synod.client import ACL, PERM_ALL, PERM_WRITE, Cell
 
 MASK = ":x"

@@ -1,7 +1,5 @@
 """Default values: keep generated defaults stable, and change one value inside a group without resetting the others."""
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -4,8 +4,6 @@ Everyone who may read the settings may read the description. A default can be a 
 `url: str = os.environ["DATABASE_URL"]`, so a default that may be one is left out.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import json

@@ -1,7 +1,5 @@
 """Caches the last valid version on local disk, so that an application can start while the cell is unreachable."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The error for names and values that a settings class does not accept."""
 
-from __future__ import annotations
-
 from synod.base import UserError
 
 

@@ -1,7 +1,5 @@
 """Read settings from a JSON, YAML or TOML file."""
 
-from __future__ import annotations
-
 import codecs
 import datetime as dt
 import re

@@ -4,8 +4,6 @@ The watch starts at the child's first read. A hook at the fork would also start 
 program, or that close all inherited files as a daemon does.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Coroutine

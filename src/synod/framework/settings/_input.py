@@ -1,7 +1,5 @@
 """Turn the names and values that users write into those that the cell stores, guided by the shape of their class."""
 
-from __future__ import annotations
-
 import difflib
 import json
 import math

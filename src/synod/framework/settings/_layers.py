@@ -6,8 +6,6 @@
 4. an environment variable of this process, such as `SHOP_DISCOUNT` for the field `discount` of /settings/shop.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ pydantic checks and converts the values of its models. The fields of a dataclass
 `__post_init__` may check more.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

@@ -9,8 +9,6 @@ may be paused, a nightly job, or the target of a rollback. So an instance erases
 field from the cell (`plain_fields`). Otherwise it logs the reset with which the operator erases the secret.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -6,8 +6,6 @@ no values, because a default may be a password.
 A shape is a table in which nodes refer to each other by index, because a model may contain itself.
 """
 
-from __future__ import annotations
-
 import collections.abc
 import decimal
 import enum

@@ -13,8 +13,6 @@ checks a published version again, and keeps its previous values if the version i
 Up to three releases with different fields are asked, and a name is accepted if any running release has the field.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

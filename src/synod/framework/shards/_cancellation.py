@@ -12,8 +12,6 @@ Threads cannot be cancelled, so the moment at which a handler is cancelled depen
 `Cancellation._interrupt` implements the first row, and `Cancellation.abort` the second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 One event loop timer for each run would be the largest cost of a small write, and almost none of them would ever fire.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import Context

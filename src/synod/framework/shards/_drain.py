@@ -4,8 +4,6 @@ The instance watches that znode, and sets the weight in its own entry to 0 while
 only writer of its entry, and every caller that honors weights also honors the drain.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Every write has an execution, whether or not it has a key. What it waited for before is its *turn*: a `KeyTurn` or a `KeylessTurn`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

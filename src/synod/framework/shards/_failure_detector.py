@@ -23,8 +23,6 @@ of an instance whose session expires are reassigned. Probing, four times per sec
 Ref: `balance/_health` distinguishes the same two kinds of failure, and limits the uncertain kind in the same way.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet

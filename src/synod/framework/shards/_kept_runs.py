@@ -7,8 +7,6 @@ ephemeral: by the time its session expires, the run has been cancelled.
 `KeptRun` is the old owner's side, and `find_kept` the new owner's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -5,8 +5,6 @@ retry finds the stored response instead of running the handler beside the first 
 between instances, the commit of the stored response lets only one attempt take effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator, Sequence

@@ -16,8 +16,6 @@ In a rolling deploy, the shards of each old instance therefore go directly to ne
 Shards do not move by load, and their number is fixed while instances run.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Mapping

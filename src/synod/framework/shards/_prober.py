@@ -9,8 +9,6 @@ planners can delay requests, but lose no data.
 A suspect that keeps its session is alive, so the network must be at fault. That is logged with its address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

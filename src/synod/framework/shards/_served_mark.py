@@ -4,8 +4,6 @@ Each instance under a server keeps the znode in place, and deletes it when it is
 again. So the znode outlasts the last instance only if that instance has crashed, hung or lost the cell.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Final

@@ -22,8 +22,6 @@ instance's writes.
 `Shard._keep` is the loop over these steps.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ A blocking call in an `async def` handler stops the pings to the cell, and so do
 client this looks like a cell that does not respond. A timer that fires late tells the two apart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import traceback

@@ -4,8 +4,6 @@ If that instance was paused and another one has been elected, its write fails on
 the table would only be wrong for a moment, which delays requests but loses no data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import operator

@@ -16,8 +16,6 @@ A `threading.Thread` is not tracked, because most such threads serve the whole p
 `discard_results` is used when the key is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import importlib

@@ -3,8 +3,6 @@
 Each keeps its cause apart from that outcome, because an earlier part of the same request may have been applied.
 """
 
-from __future__ import annotations
-
 from typing import Final, TypeVar
 
 from synod.base import NotApplied, UserError

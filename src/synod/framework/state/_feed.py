@@ -1,7 +1,5 @@
 """What `Service.changes` yields. Pickles name this module, so the class is not in `changes/_feed` with the feed."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 

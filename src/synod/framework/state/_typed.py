@@ -1,7 +1,5 @@
 """The error of a state that does not fit. Pickles name this module, so the class is not in `models/_typed`."""
 
-from __future__ import annotations
-
 from synod.base import UserError
 
 

@@ -3,8 +3,6 @@
 It also applies a retried write only once, and returns the first attempt's result to every retry. Start with `_fenced`.
 """
 
-from __future__ import annotations
-
 from synod.framework._errors import IdempotencyKeyReused
 
 from ._alembic import TABLES, include_name

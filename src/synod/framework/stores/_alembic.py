@@ -1,7 +1,5 @@
 """Keep alembic's `--autogenerate` from dropping synod's tables."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.formats import FENCED_TABLES, STATE_TABLES, is_synod_table

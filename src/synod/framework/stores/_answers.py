@@ -5,8 +5,6 @@ The first caller gets the answer as decoded from that JSON too, so a retry canno
 
 # ruff: noqa: ANN401 -- pydantic is optional, and an answer can have any type
 
-from __future__ import annotations
-
 import dataclasses
 import datetime as dt
 import decimal

@@ -1,7 +1,5 @@
 """The validated arguments of one `synod.fenced` block."""
 
-from __future__ import annotations
-
 import dis
 import functools
 from dataclasses import dataclass

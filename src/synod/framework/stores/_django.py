@@ -1,7 +1,5 @@
 """The driver for `django.db.connection`. It uses `transaction.atomic`, so that `on_commit` works as usual."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from typing import Any

@@ -4,8 +4,6 @@ The methods are coroutines for asyncio and threads alike. On a blocking connecti
 them to completion without an event loop.
 """
 
-from __future__ import annotations
-
 import abc
 import contextlib
 import enum

@@ -4,8 +4,6 @@ A connection is recognized by the names of its classes, so no library is importe
 connection has imported its library.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Awaitable, Callable, Mapping

@@ -4,8 +4,6 @@ PostgreSQL gives each error a code, the SQLSTATE, which each driver exposes in i
 Libraries on top of the drivers wrap their errors: SQLAlchemy keeps the original as `orig`, and Django as `__cause__`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from typing import Final

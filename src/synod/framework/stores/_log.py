@@ -1,7 +1,5 @@
 """Log messages that explain why a `synod.fenced` block has failed. Each message names the remedy."""
 
-from __future__ import annotations
-
 import logging
 import time
 from typing import Final

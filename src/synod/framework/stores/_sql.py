@@ -24,8 +24,6 @@ database. Requests with `@synod.creates()` leave no row in `synod_fences`. Each 
 `synod_answers`, so that table needs no cleanup job.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from dataclasses import dataclass

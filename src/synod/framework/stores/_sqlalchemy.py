@@ -15,8 +15,6 @@ block.
 
 # ruff: noqa: ANN401 -- SQLAlchemy is not imported, so its objects have no types here
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import sys

@@ -5,8 +5,6 @@ nothing that it has computed is used afterward. The statements cannot show eithe
 sqlite3 reports them only to a callback that deadlocks if threads share the connection.
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import functools

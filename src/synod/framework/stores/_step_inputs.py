@@ -5,8 +5,6 @@ attempt has changed its other columns. Of other objects only the scalar fields c
 caches and statistics. No property is evaluated, since that could run a query.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import datetime as dt
 import hashlib

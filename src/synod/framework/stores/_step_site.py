@@ -8,8 +8,6 @@ is accepted if the file has changed, because a release may have moved the step.
 A file is read when it is first needed. If a deployment has replaced it by then, the retry of a moved step is refused.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """`Write`: the object that a `synod.fenced` block works with."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Generic
 
 from synod.framework.runs import BlockStatus

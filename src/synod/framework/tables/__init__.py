@@ -26,8 +26,6 @@
 knows nothing of HTTP: `Service` decides which requests are transactions. Start with `Table.get`, then `Transaction.commit`.
 """
 
-from __future__ import annotations
-
 from ._blocking import BlockingTable
 from ._cached_records import CachedRecords
 from ._catalog import Catalog

@@ -12,8 +12,6 @@ A refused change is undone. Otherwise the client's retry would change nothing, a
 changed since, so a later `put` of that object fails.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Collection
 from typing import Final

@@ -2,8 +2,6 @@
 
 # ruff: noqa: ANN401 -- objects of pydantic and SQLAlchemy
 
-from __future__ import annotations
-
 import contextlib
 import copy
 from collections.abc import Iterable, Iterator, Mapping

@@ -5,8 +5,6 @@ a handler that knows that it may run again (`Transaction.is_joined`) is restarte
 a change no longer applies. Start with `DeferredChanges.add_to`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

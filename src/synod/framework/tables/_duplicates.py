@@ -4,8 +4,6 @@ The search reads a whole index. So the znode `/state/NAME/unique` has the declar
 known to hold. That is known after a search during which no process of a release with other declarations could write.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -1,7 +1,5 @@
 """An operator's edit of records: the checks of a transaction, for states that come as JSON instead of from code."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The store of a service with tables. A write that holds a key saves through the commit of its `Transaction`, like any transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from synod.formats.state import RequestId, StoredCall

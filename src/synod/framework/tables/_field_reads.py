@@ -5,8 +5,6 @@ A descriptor in the class reports each read. Fields with immutable values get no
 
 # ruff: noqa: ANN401 -- any value of a field
 
-from __future__ import annotations
-
 import datetime as dt
 import enum
 import inspect

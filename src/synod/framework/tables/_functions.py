@@ -17,8 +17,6 @@ Both have the same methods, which `run_transaction` (for `async def`) and `run_t
 `call` runs in the caller's task or thread. The other methods run on the engine's event loop, which may belong to another thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence

@@ -9,8 +9,6 @@ back nor blamed on the function. A change inside a list or a dict cannot be obse
 Saving a loaded argument is not an option: it was read before the transaction, so it could overwrite a later change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Converts the ID fields of a record to text and back. An ID may be given as text from a URL, so `5` and `"05"` are one ID."""
 
-from __future__ import annotations
-
 import datetime as dt
 import enum
 import typing

@@ -3,8 +3,6 @@
 A table does not inherit `state_ttl_s`, because the users of a service whose carts expire must not expire too.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 

@@ -8,8 +8,6 @@ loss halves the size. Migrations that run at once, as in every instance of a rel
 one result. So each collects many keys, and begins at a random place among them.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable

@@ -9,8 +9,6 @@ ROLLED_BACK   the attempt fails, is rejected or restarts  is outside. A function
 task applies no half
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 

@@ -4,8 +4,6 @@ The commit must take all states at one moment. A task that outlives its handler 
 change would be saved otherwise. So a prepared state counts only if its object is still the same then, which is cheaper to find out.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from synod.framework._pace import RECORD_BYTES, Pace

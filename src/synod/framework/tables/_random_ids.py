@@ -13,8 +13,6 @@ The factory itself is never called here, because it may count, or draw from a se
 A dataclass does not record whether the caller has set a field, so its ID is always read.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections import OrderedDict

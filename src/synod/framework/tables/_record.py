@@ -7,8 +7,6 @@ A query judges a loaded record by a trial save, because any other conversion wou
 type. Fields that no validator or serializer can change skip the trial, because each query asks every loaded record.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 from collections.abc import Callable, Hashable

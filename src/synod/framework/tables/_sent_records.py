@@ -1,7 +1,5 @@
 """Compares the records of a sent call when it returns: the copies among its arguments, those that it has loaded, and cached ones."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping

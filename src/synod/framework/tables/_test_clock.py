@@ -4,8 +4,6 @@ Only while a fixture is open, each write to a table with `ttl_s` is remembered. 
 are deleted by an ordinary commit before the next use of their service's tables.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Mapping

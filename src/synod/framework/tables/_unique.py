@@ -4,8 +4,6 @@
 can catch `Taken`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Mapping

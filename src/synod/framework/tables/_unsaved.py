@@ -13,8 +13,6 @@ Some code has no result that could fail, such as a background task after the res
 also logged, unless a task has the record.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """One record that a table has handed out, and how it differs from what was handed out."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import json

@@ -4,8 +4,6 @@ Alembic imports this module while it is itself being imported, so only a functio
 names start with `alembic.autogenerate.`, unless `env.py` passes `autogenerate_plugins`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import ModuleType
 from typing import TYPE_CHECKING, Final

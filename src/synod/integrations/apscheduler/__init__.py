@@ -5,8 +5,6 @@ from synod.apscheduler import Once
 scheduler = AsyncIOScheduler(executors={"default": Once(AsyncIOExecutor())})
 """
 
-from __future__ import annotations
-
 from ._once import SKIPPED, Once
 
 __all__ = ["SKIPPED", "Once"]

@@ -4,8 +4,6 @@ The client is created when the first coroutine is due, because a scheduler may b
 is closed once the scheduler has shut down and the last run has recorded its outcome.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

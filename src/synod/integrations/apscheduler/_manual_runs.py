@@ -5,8 +5,6 @@ an interval ago. A manual run must not be skipped for that reason. APScheduler d
 away: it is earlier than the job's planned next run, and the trigger would not have chosen it.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import datetime
 from typing import Any, Final, Literal, NamedTuple

@@ -8,8 +8,6 @@ not know the scheduled time.
 first claims the run, unless this machine's clock is far ahead.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

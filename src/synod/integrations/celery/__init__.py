@@ -5,8 +5,6 @@
 Read `_scheduler.Scheduler`.
 """
 
-from __future__ import annotations
-
 from ._scheduler import Scheduler
 
 __all__ = ["Scheduler"]

@@ -4,8 +4,6 @@
 version. So if two beats both believe that they lead, only one of them may send.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import replace

@@ -12,8 +12,6 @@ or module that started it. That cell keeps its data if it was started earlier, s
 open client.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterator

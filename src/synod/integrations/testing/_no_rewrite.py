@@ -7,8 +7,6 @@ two cores). So this finder locates the modules before pytest's finder does.
 `synod/__init__` is imported before this module. The marker PYTEST_DONT_REWRITE in its docstring has the same effect.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder

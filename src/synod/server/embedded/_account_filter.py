@@ -19,8 +19,6 @@ A program can change its account at any time, so the accounts with which it has 
 Other systems never tell, and admit everyone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -4,8 +4,6 @@ The replica is not involved: a disconnected client simply cannot reach it. `Conn
 connections, and `_NewConnection.data_received` recognizes a client that tries to reconnect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any, Final
 

@@ -4,8 +4,6 @@ A replica reads and syncs its directory on that thread while it starts. If the d
 keep the program from ending. It is a daemon thread, and finishes its shutdown by itself if the disk responds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -4,8 +4,6 @@ The core decides when a step is safe (`synod.core.replica._member_change`). This
 step is done, so an election in between only delays it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Callable, Sequence

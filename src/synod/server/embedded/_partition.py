@@ -4,8 +4,6 @@ A `Cut` stands between a host and its replica, as the trace's `Tap` does. The re
 and find out from the silence.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Collection, Iterable

@@ -11,8 +11,6 @@ A `Tap` stands between a host and its replica, where the recorder would, and onl
 Heartbeats, reads and slots without a description, such as those that open sessions, are left out.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -14,8 +14,6 @@ A database may have seen the fencing tokens of a temporary cell since the last r
 zxid by the wall clock: see `BY_CLOCK_AT_EACH_START`. Start with `PrivateCell._join`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -10,8 +10,6 @@
 The operating system releases the locks of a process that dies, so a kill leaves nothing to clean up.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """The replica of a private cell: a `LocalCell` on disk that another process can continue at the same port."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -7,8 +7,6 @@ until it serves, and from before it is removed until its data is deleted. A spar
 cell may need its vote. Recovery has one rule: start the spare, and remove it. That undoes an addition, and completes a removal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

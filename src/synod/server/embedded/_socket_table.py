@@ -1,7 +1,5 @@
 """Reads Linux's table of TCP sockets, in which a client has the addresses from before any NAT. See proc_net(5)."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from pathlib import Path

@@ -3,8 +3,6 @@
 Only the clients of this process know the token: see `synod.client.connection._port_tokens`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import secrets

@@ -4,8 +4,6 @@ Cell time is one number for all znodes, so it cannot end one lifetime without sh
 use it at their start, and the clock of a test when it moves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

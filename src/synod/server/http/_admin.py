@@ -1,7 +1,5 @@
 """A replica's admin HTTP server: health checks, status, metrics, the dashboard, and operator actions."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

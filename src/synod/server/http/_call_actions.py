@@ -3,8 +3,6 @@
 Both are safe while the call runs. An attempt saves only if it can delete the name that it has loaded.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import shlex

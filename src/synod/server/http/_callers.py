@@ -3,8 +3,6 @@
 Only callers know what is in flight. Each report is a write, so they report only while someone views the dashboard.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Reads the counters from which the dashboard draws its graphs."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

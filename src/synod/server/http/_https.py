@@ -7,8 +7,6 @@ A connection that sends no request is closed after `GREETING_S`, so idle connect
 keep health checks and operators out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import binascii

@@ -1,7 +1,5 @@
 """The dashboard's buttons for jobs: run now, pause and resume. `synod.formats.jobs.control` decides what they do."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from typing import TYPE_CHECKING, Final

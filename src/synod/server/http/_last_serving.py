@@ -12,8 +12,6 @@ A voter without the header neither serves nor starts. It runs no instances. Mach
 they stop without a reservation.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The dashboard's actions other than membership changes: break a lock, drain an instance, change settings or a record."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

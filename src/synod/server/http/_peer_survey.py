@@ -5,8 +5,6 @@ this replica's certificate as a login. But each request needs a new connection, 
 a status. With TLS, most requests therefore go to the HTTP port, whose connection stays open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

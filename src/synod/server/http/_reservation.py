@@ -16,8 +16,6 @@ Each replica marks itself before it reads, so at least one of two sees the other
 stop. It therefore outlasts a change of leader, and ends with the stop. From then on, the replica counts as not ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

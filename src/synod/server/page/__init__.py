@@ -7,8 +7,6 @@ which applies ACLs to everything that is shown. `_locks` finds the locks, `synod
 serves the files and the data. `_result_cache` shares results among viewers and limits their CPU cost.
 """
 
-from __future__ import annotations
-
 from ._authorized_view import AuthorizedView
 from ._callers import CALLERS, Callers
 from ._drains import DRAINS, drain_requests, entries_of, guard_of

@@ -4,8 +4,6 @@ The exception is that `ip` entries of an ACL grant no access here. A tab says so
 below a znode whose children they may not list, users type its path.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Collection, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar

@@ -3,8 +3,6 @@
 That search is the only part of the dashboard that visits every znode.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from typing import Final

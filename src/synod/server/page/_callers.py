@@ -9,8 +9,6 @@ Only users who may list the instances can read the reports. For other instances,
 Among very many callers, a random sample of about 50 reports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable

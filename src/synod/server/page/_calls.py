@@ -12,8 +12,6 @@ calls and the 20 earliest others are listed, with secret arguments hidden. All c
 100,000 calls in the cell, the tab, the findings and the metrics can be a few minutes old.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator
 from typing import Final

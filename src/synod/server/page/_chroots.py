@@ -8,8 +8,6 @@ directories first. If that does not cover the tree, a note says so, and `?chroot
 a chroot.
 """
 
-from __future__ import annotations
-
 import heapq
 import re
 from collections.abc import Awaitable, Callable

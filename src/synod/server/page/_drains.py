@@ -11,8 +11,6 @@ drained instance that is killed, and is back before its old session has expired,
 looks like another worker at the same address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 

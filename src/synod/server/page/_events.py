@@ -1,7 +1,5 @@
 """The replica's recent log lines, for operators: elections, membership changes, broken locks and disk problems."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections import deque

@@ -9,8 +9,6 @@ gets no requests. *Elections* are the changes of leader since this replica first
 election, and pointing at a graph shows earlier values.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

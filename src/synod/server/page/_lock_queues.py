@@ -7,8 +7,6 @@ and kazoo, and `-lock-` or `-latch-` for Curator. synod's names also say where t
 The dashboard does not apply a semaphore's limit, so all its clients appear as holders. Candidates in an election appear as waiters.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol

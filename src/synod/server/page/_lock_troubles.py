@@ -4,8 +4,6 @@ A client such as kazoo is identified only by its session ID. If two such clients
 that is reported as a *possible* deadlock, because several tasks may share one session.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

@@ -5,8 +5,6 @@ operator broke the lock, or another client deleted the znode. A lock that was br
 appears as deleted by a client. Holders that released the lock or closed their session are not listed.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """The stored records that do not fit a table or a view, as the instances have recorded them beside their schemas."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -3,8 +3,6 @@
 The samples keep the workers apart, for the reason that `_traffic` gives.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from urllib.parse import unquote
 

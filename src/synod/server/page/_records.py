@@ -4,8 +4,6 @@ A cell is the JSON text of a field as it is stored, because parsing would round 
 has the value that the model would give it: an ID from the key, or the default.
 """
 
-from __future__ import annotations
-
 import json
 import operator
 import re

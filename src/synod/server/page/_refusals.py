@@ -1,7 +1,5 @@
 """Lists the machines on which `synod run` serves no requests, the background loops that keep failing, and wrong clocks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from synod.formats import FailingLoop, WrongClock

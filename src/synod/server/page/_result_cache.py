@@ -11,8 +11,6 @@ footer shows when the locks were last scanned. `synod locks PATH` always shows t
 A replica scans for locks only while someone is viewing them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -19,8 +19,6 @@ All paths but `/page/tree` accept `?chroot=/PATH`. `is_partial` is true if the v
 - `/page/calls` counts each service's stored calls, and lists the first of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

@@ -17,8 +17,6 @@ the others.
 A service whose instances have all stopped stays in the list until `synod rm -r /shards/NAME` removes it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

@@ -9,8 +9,6 @@ someone else has published in the meantime. The history shows what each version 
 another client has overwritten the settings, the tab shows a notice and the last version from the history.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping

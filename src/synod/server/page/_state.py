@@ -11,8 +11,6 @@ stored responses fail writes with an `Idempotency-Key`. At 80% of a limit, or 50
 with the `synod state` command that raises it. From 99%, the finding is critical.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable

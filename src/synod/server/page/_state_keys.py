@@ -5,8 +5,6 @@ the first names in memory: one page, or as many as a filter on values searches. 
 says so, and the next page continues the search.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 from typing import Final, NamedTuple

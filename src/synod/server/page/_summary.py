@@ -1,7 +1,5 @@
 """The Overview's summary of services, workers and jobs: a few rows of each list, those with problems first."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

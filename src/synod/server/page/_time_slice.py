@@ -1,7 +1,5 @@
 """Cooperative time slicing, so that a long scan of the tree does not block the replica's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final

@@ -4,8 +4,6 @@ The samples keep the instances apart. A sum would fall whenever an instance exit
 They are formatted here, because prometheus_client would block the replica while it formats those of a large service.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import accumulate

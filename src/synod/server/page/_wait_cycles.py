@@ -8,8 +8,6 @@ If task 1 holds `/a` and waits for `/b`, while task 2 holds `/b` and waits for `
 and its one cycle is the list of these two holders. In a cycle, each holder waits for the lock of the next one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

@@ -10,8 +10,6 @@ A new cell gets the complete state, because its data directories are formatted w
 client can write. The caller finds the replicas or connects the client, and passes functions that take messages.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from synod.tools.common import lazy_exports

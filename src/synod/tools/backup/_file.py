@@ -4,8 +4,6 @@ A compressed backup is decompressed into `TMPDIR`. A backup that is empty, trunc
 version is rejected before anything is changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

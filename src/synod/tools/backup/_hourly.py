@@ -8,8 +8,6 @@ Ages are counted from the newest backup, and days by their number, so neither a 
 directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import math

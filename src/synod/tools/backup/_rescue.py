@@ -6,8 +6,6 @@ A directory with any damage is refused. One that the cell has rejected, such as 
 be read as long as it is intact.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

@@ -13,8 +13,6 @@ No counter ends lower than in the backup or in the running cell. That includes z
 deletes such znodes anyway. `--force` warns if it deletes znodes that may have issued numbers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import secrets

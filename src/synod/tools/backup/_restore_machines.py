@@ -5,8 +5,6 @@ know, which get ids that are free in the new cell. If a different replica has si
 machines, the command asks for `--machine` before it writes anything.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Callable, Sequence

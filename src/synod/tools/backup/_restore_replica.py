@@ -6,8 +6,6 @@ Replicas that were restored from different backups reject each other. No client 
 The state does not depend on the time of the restore. The first leader ends the TTLs that have passed since the backup.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The first backup is taken immediately. If a backup fails, the reason is printed, and it is retried within a minute.
 """
 
-from __future__ import annotations
-
 import itertools
 import signal
 import time

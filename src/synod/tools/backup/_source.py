@@ -1,7 +1,5 @@
 """Let a restore read a data directory as if it were a backup file."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections.abc import Iterator

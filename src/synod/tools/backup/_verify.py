@@ -1,7 +1,5 @@
 """Check a backup or a stopped replica's data directory for corruption, without changing it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

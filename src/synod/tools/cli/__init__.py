@@ -15,8 +15,6 @@ Commands must start quickly. A command that only talks to a cell must not import
 inside the functions that need them. `synod serve` does not even import click; see `_serve`.
 """
 
-from __future__ import annotations
-
 import sys
 
 from synod.processes import watch_parent

@@ -3,8 +3,6 @@
 An entry is written as `WHO=PERMISSIONS`. `_Names` translates WHO to and from the identities that ACLs store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`synod certs`: issue and renew the certificates of a cell, replace its CA, and print how to install the new files."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import sys

@@ -1,7 +1,5 @@
 """Run a command's work in a client session: explain a slow connection attempt early, and always close the session."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -10,8 +10,6 @@ A line that would run at the wrong time, or run the wrong command, is rejected w
 suspicious gets a warning. Start with `read_crontab`. Ref: crontab(5) of Debian's cron and of cronie, which has CRON_TZ.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

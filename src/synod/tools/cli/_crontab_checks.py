@@ -4,8 +4,6 @@ Any text after five fields is a valid shell command, so a sixth field or a user 
 due. A definite mistake raises `UserError`; a probable mistake is returned as a warning.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """`synod demo`: the options of the end-to-end demonstration in `synod.tools.demo`."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import click

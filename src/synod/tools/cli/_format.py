@@ -1,7 +1,5 @@
 """`synod format`: initialize a replica's data directory, or generate the id of a new cell."""
 
-from __future__ import annotations
-
 import secrets
 import sys
 

@@ -1,7 +1,5 @@
 """`synod import`: convert the data directory of Apache ZooKeeper to a backup."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """`synod init`: create the CA of a multi-machine cell, and one file with a config and a certificate for each machine."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from pathlib import Path

@@ -9,8 +9,6 @@ unit, delete it first. A file from `synod member move` or `synod restore` also r
 config is kept as `replica.toml.old`.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

@@ -3,8 +3,6 @@
 The supervisor of the previous release starts this command after an upgrade, so its name and its options must stay.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """Treat SIGTERM and SIGHUP like Ctrl-C, so that an interrupted command closes its session."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Coroutine

@@ -1,7 +1,5 @@
 """The options for `--join` of `synod run` and `synod up`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

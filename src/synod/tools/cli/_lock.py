@@ -1,7 +1,5 @@
 """`synod lock`: the options for running a command under a lock."""
 
-from __future__ import annotations
-
 import asyncio
 
 import click

@@ -1,7 +1,5 @@
 """Keeps the addresses in the `client.toml` files of a cell's directory current when the members change."""
 
-from __future__ import annotations
-
 import re
 import sys
 from typing import TYPE_CHECKING, Final

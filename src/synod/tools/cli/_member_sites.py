@@ -4,8 +4,6 @@ A file is issued only for a member that exists, and can be issued again at any t
 cure is the same: `--renew`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """`synod migrate`: run Alembic's migrations on one host while the other hosts wait."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 

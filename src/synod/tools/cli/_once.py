@@ -1,7 +1,5 @@
 """`synod once`: the options for running a command on only one of several hosts."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Final

@@ -1,7 +1,5 @@
 """How logs and histories name the person who runs a command."""
 
-from __future__ import annotations
-
 import getpass
 import socket
 

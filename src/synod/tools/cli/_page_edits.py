@@ -4,8 +4,6 @@ The server must not import the framework, so `synod serve` passes `edit` to it. 
 at the first change, because most replicas never need them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from importlib import import_module

@@ -1,7 +1,5 @@
 """`synod plan`: the options of the capacity planner in `synod.tools.plan`."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import sys

@@ -1,7 +1,5 @@
 """Measure the write latency of a temporary cell on this machine, for `synod plan --measure`."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

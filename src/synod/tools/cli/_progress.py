@@ -1,7 +1,5 @@
 """A line of progress on the terminal, for commands that can take minutes."""
 
-from __future__ import annotations
-
 import sys
 
 

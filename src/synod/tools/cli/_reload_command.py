@@ -1,7 +1,5 @@
 """`synod reload`: request a rolling restart, and print its result."""
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 

@@ -10,8 +10,6 @@ The last value counts, as in most commands, so a script can set a default and pa
 instead, because dropping some of its items would be a wrong result. Messages omit the values, which may be confidential.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """`synod replay`: run a replica's recorded inputs through the core again, and compare the outputs."""
 
-from __future__ import annotations
-
 import click
 
 from synod.tools.common import recording_at

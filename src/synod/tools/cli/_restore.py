@@ -1,7 +1,5 @@
 """`synod restore`: start a new cell from a backup, or write a backup's contents into a running cell."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Sequence

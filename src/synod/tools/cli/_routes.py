@@ -1,7 +1,5 @@
 """`synod routes`: print each route of a service with its key. The command imports the application, and needs no cell."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sys

@@ -4,8 +4,6 @@ Only the secret goes to stdout. No command has an option for a secret, because o
 lines. A password of the user's own is not accepted, because anyone who has seen a certificate could guess it offline.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import stat

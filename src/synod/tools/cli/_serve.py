@@ -5,8 +5,6 @@ therefore parses the common forms of the command itself. Anything else, such as 
 declaration in `_serve_command`.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 from pathlib import Path

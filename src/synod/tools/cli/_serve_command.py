@@ -1,7 +1,5 @@
 """The click declaration of `synod serve`, for `--help`, `--keys` and usage errors. A normal start needs only `_serve`."""
 
-from __future__ import annotations
-
 import json
 
 import click

@@ -1,7 +1,5 @@
 """`synod services`: show the dashboard's services, instances and workers in a terminal, or drain an instance."""
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """`synod settings`: show, change and roll back dynamic configuration. A running instance validates each version first."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

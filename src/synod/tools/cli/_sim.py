@@ -1,7 +1,5 @@
 """`synod sim`: the options of the deterministic simulator in `synod.tools.sim`."""
 
-from __future__ import annotations
-
 import click
 
 from ._options import Command, json_option, option

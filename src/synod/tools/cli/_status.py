@@ -15,8 +15,6 @@ grow with the load. `log` is the log's disk space, which is trimmed after snapsh
 are where the replica last compared its data with its peers, and last took a snapshot. Both are 0 in a new cell.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import textwrap

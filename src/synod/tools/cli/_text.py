@@ -1,7 +1,5 @@
 """Format lists for the output of commands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

@@ -1,7 +1,5 @@
 """`synod torment`: the options of the fault injector for real processes in `synod.tools.torment`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Literal
 

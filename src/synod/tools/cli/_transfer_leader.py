@@ -1,7 +1,5 @@
 """`synod transfer-leader`: ask the leader to hand its leadership to another replica."""
 
-from __future__ import annotations
-
 import click
 
 from synod.base import REPLICA_ID_MAX

@@ -1,7 +1,5 @@
 """The options that limit a user, and the checks that a cell will enforce the limits."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import ssl

@@ -1,7 +1,5 @@
 """`synod verify`: check a backup or a stopped replica's data directory for corruption, without changing it."""
 
-from __future__ import annotations
-
 import click
 
 from synod.tools.backup import verify

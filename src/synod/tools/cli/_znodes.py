@@ -3,8 +3,6 @@
 Each command validates its path before it connects, so that an unreachable cell does not hide the mistake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import TYPE_CHECKING

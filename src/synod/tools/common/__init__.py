@@ -1,7 +1,5 @@
 """What the `synod` command shares with `runner`, `guarded`, `proxy` and `backup`, which neither import it nor print."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ._lazy import lazy_exports

@@ -1,7 +1,5 @@
 """Format durations for messages and tables."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _UNITS: Final = (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1))

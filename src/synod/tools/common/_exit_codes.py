@@ -7,8 +7,6 @@
 130    interrupted
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import (

@@ -1,7 +1,5 @@
 """Find a replica's files from the directory that the user knows, however the cell was deployed."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

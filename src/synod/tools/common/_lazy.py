@@ -1,7 +1,5 @@
 """Exports that are imported at their first use, so that a command loads only the part of a package that it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from importlib import import_module
 

@@ -1,7 +1,5 @@
 """How an engine tells the user about its work without printing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Self
 

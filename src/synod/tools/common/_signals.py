@@ -1,7 +1,5 @@
 """Treat SIGTERM and SIGHUP like Ctrl-C in blocking code, so that interrupted work deletes its unfinished files."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The records of the users that log in with a token, as a client reads them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

@@ -9,8 +9,6 @@ The clients discover the instances and balance the load with `synod.Transport`. 
 immediately releases the keys of an instance that was killed.
 """
 
-from __future__ import annotations
-
 from ._processes import Replicas
 from ._run import run
 

@@ -8,8 +8,6 @@
 application.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Awaitable, Callable

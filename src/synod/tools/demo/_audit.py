@@ -12,8 +12,6 @@ These guarantees are checked:
 - No attempt fails during a graceful restart of an instance.
 """
 
-from __future__ import annotations
-
 import json
 from bisect import bisect_left
 from collections import Counter, defaultdict

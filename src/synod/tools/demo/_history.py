@@ -10,8 +10,6 @@
 the last byte of the response is read. The audit uses no other timestamps.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ of a state, the item has a hash chain over them. The audit computes the same cha
 The two chains are equal only if exactly those writes were applied, in that order.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from typing import Any, Final, NamedTuple, TypedDict

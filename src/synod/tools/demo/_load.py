@@ -4,8 +4,6 @@ A request is retried with the same `Idempotency-Key` if its outcome is unknown o
 recorded in the history.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

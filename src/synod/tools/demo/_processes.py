@@ -3,8 +3,6 @@
 With a separate `synod run` and a separate address, each instance behaves as if it ran on its own machine.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Show progress on standard error: a live bar on a terminal, otherwise a line for every tenth of the requests."""
 
-from __future__ import annotations
-
 import sys
 import time
 from types import TracebackType

@@ -1,7 +1,5 @@
 """Run the demo: start the processes in an empty directory, send the load, inject the faults, and run the audit."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

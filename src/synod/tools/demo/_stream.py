@@ -6,8 +6,6 @@ Each line is one request:
     {"id": "r-18", "type": "read", "key": "sku-17"}
 """
 
-from __future__ import annotations
-
 import json
 import random
 import sys

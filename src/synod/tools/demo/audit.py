@@ -4,8 +4,6 @@ It reads the load client's history and the items in the cell, and asks each repl
 processes that it checks. The exit code is 0 if every promise holds, and 1 if not.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

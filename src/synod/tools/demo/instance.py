@@ -7,8 +7,6 @@ These environment variables configure it:
     SYNOD_DEMO_PAUSE_ON    simulate, once, an instance that is paused while it writes to this item
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

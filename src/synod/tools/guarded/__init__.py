@@ -8,8 +8,6 @@
 The three functions handle the signals of the process, report through their `warn` argument, and return an exit code.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from synod.tools.common import lazy_exports

@@ -21,8 +21,6 @@ warns, and holds the lock until the command exits.
 Ref: HashiCorp Consul issue 9788 (a child that outlived its lock by 20 s).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

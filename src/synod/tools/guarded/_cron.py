@@ -5,8 +5,6 @@ upgrade inside one process: a new `Jobs` starts, and the old one stops claiming 
 `run_cron`, then read `_Schedules`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

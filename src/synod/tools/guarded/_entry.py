@@ -1,7 +1,5 @@
 """One scheduled command of `synod cron`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 

@@ -3,8 +3,6 @@
 Ref: execve(2), "Interpreter scripts".
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -8,8 +8,6 @@ killed). After the command has exited, `synod lock` kills the guard.
 This file runs as a script and imports nothing from synod, which would cost a tenth of a second and several MiB.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -1,7 +1,5 @@
 """Report the log records of `synod.jobs` like the other messages of a command."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import traceback

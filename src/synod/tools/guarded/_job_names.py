@@ -4,8 +4,6 @@ A job's record is the znode `/jobs/APP/NAME`. A name is human-readable text, suc
 invalid in a path are encoded as %XX. All hosts must derive the same name from the same command.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 `_command` runs the command, and stops it before another client could acquire the lock. Start with `run_locked`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

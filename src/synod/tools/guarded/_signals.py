@@ -1,7 +1,5 @@
 """Signal handling for `synod lock`, `once` and `cron`: a signal interrupts the wait, and is forwarded to running commands."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

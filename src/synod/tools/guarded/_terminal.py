@@ -7,8 +7,6 @@ the command's group the foreground group.
 Ref: tcsetpgrp(3), credentials(7); GNU C Library manual, "Implementing a Shell".
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

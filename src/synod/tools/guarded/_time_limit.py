@@ -1,7 +1,5 @@
 """`--time-limit`: stop a command that runs too long, so that a hung run does not block its job on every host."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

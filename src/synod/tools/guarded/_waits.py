@@ -1,7 +1,5 @@
 """How long a guarded command waits for its cell."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ Everything here is arithmetic on the user's `Requirements`. Start with `_planner
 latencies, `_availability` the downtime from machine failures, and `_costs` the CPU and memory that a replica needs.
 """
 
-from __future__ import annotations
-
 from ._availability import Availability, availability
 from ._planner import Plan, Site, make_plan
 from ._requirements import ContendedLock, Requirements

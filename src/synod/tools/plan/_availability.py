@@ -4,8 +4,6 @@ A machine with a mean time between failures F and a repair time R is up for the 
 voters is available while a quorum of q voters is up. An outage starts when exactly q voters are up and one of them fails.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Final

@@ -10,8 +10,6 @@ A replica uses one core. It has a fixed cost per slot, whatever the slot contain
 The cost of a write therefore falls as more writes are batched into one slot.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Final

@@ -13,8 +13,6 @@ In simulated cells with one, three and five sites, latencies match these formula
 each site, reads take up to an eighth longer (`test_plan_simulated.py`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

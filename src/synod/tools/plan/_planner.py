@@ -1,7 +1,5 @@
 """Combine placement, availability and costs into a plan, with recommended timeouts and warnings."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The planner's input, and its validation."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields

@@ -1,7 +1,5 @@
 """Format a plan as human-readable text."""
 
-from __future__ import annotations
-
 import math
 
 from synod.base import counted

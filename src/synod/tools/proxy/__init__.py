@@ -12,8 +12,6 @@ _processes   replaces that process without losing a connection
 _proxy       the loop that joins these parts: start here
 """
 
-from __future__ import annotations
-
 from ._certificate import read_certificate
 from ._config import POLICIES
 from ._haproxy import find_haproxy

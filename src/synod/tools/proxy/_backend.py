@@ -10,8 +10,6 @@
 Unlike a reload, these commands keep the health of the machines and the counts of their connections.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from dataclasses import dataclass

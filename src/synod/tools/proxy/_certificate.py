@@ -3,8 +3,6 @@
 The usual mistakes are explained here, because HAProxy's alerts would name only a temporary copy. HAProxy judges the rest.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import ssl

@@ -1,7 +1,5 @@
 """Keeps the list of a service's machines, and logs each change of that list."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Warns about the dates of the certificates in use. They never stop the proxy, because certbot renews through it."""
 
-from __future__ import annotations
-
 import logging
 import warnings
 from datetime import datetime, timedelta

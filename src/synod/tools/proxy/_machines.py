@@ -4,8 +4,6 @@ A machine is one `synod run`: the instances that share a public address. Anyone 
 so an address is parsed into numbers, and a mount path is percent-encoded. No other text of an entry reaches HAProxy.
 """
 
-from __future__ import annotations
-
 import socket
 import statistics
 from collections.abc import Mapping

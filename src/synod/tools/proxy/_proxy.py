@@ -3,8 +3,6 @@
 The loop is the command's main task, so an unexpected error ends the command, and HAProxy with it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -9,8 +9,6 @@ The supervisor starts `python -m synod instance`, which may be another release. 
 between the two processes must therefore stay compatible. Start with `run_instances`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from synod.tools.common import lazy_exports

@@ -3,8 +3,6 @@
 The file also keeps the service's name across restarts, because a release that cannot be imported does not tell it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from pathlib import Path

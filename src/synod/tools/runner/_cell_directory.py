@@ -8,8 +8,6 @@ then deletes it. The operating system releases the lock if the process dies. So 
     an unlocked marker  a kill or a power failure has interrupted the creation, and `discard_unfinished` cleans up
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

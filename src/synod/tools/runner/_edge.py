@@ -4,8 +4,6 @@ The site's file alone names the cell and the login. The replica gets free loopba
 conflicts with another program; `client.toml` in the data directory has its address. If the site ends, so do its instances.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Coroutine, Sequence

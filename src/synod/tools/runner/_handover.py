@@ -4,8 +4,6 @@ Their file descriptors travel through a socket pair of their own. Nothing has be
 any other connection.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import Final

@@ -16,8 +16,6 @@ A pause does not count toward the `--start` timeout. Ctrl-C, or saving a watched
 prompt.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

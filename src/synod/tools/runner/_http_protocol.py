@@ -5,8 +5,6 @@ as the new protocol, so the body would be lost. A server that declines the offer
 7.8). The request is therefore parsed again without the offer.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import httptools

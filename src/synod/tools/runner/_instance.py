@@ -15,8 +15,6 @@ counts them: `Cancel 2 running task(s), timeout graceful shutdown exceeded`.
 Start with `Instance.handle_exit`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """The supervisor's view of one instance: the events that its process reports, and the cleanup after it dies."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -3,8 +3,6 @@
 The report is an ephemeral znode. The supervisor has a session only while it has something to report.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

@@ -9,8 +9,6 @@ directory, the virtualenv, `PYTHONPATH` and `PATH` all move to the new release, 
 instance. The log shows the directory that each restart uses.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -14,8 +14,6 @@ directories and patterns can be repeated.
 Start with `reload_on_changes`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib.util

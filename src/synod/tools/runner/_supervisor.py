@@ -32,8 +32,6 @@ waits for one of them to exit.
 Start with `Supervisor.run`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

@@ -9,8 +9,6 @@ Requests wait during a start because a proxy would pass a 503 on to its caller. 
 ones wait in the kernel's queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

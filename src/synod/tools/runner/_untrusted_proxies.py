@@ -1,7 +1,5 @@
 """Warns of a proxy that serves HTTPS, but whose headers uvicorn ignores. The symptom would only be a 403 or a redirect loop."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.framework.http.asgi import App, Receive, Scope, Send

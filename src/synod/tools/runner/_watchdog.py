@@ -1,7 +1,5 @@
 """Kill instances that start too slowly or whose event loop is blocked, after logging where they are stuck."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Final

@@ -15,8 +15,6 @@ replayed exactly. Start with `_world.run_seed`.
 The history checkers are pure functions. `synod torment` uses them too, and they also work on your own histories.
 """
 
-from __future__ import annotations
-
 from ._command import command
 from ._linearizability import NEVER, STEPS_MAX, Attempt, explain, linearizable, witnessed
 from ._lock_watch_checkers import Holding, Seen, exclusive, watches_ordered

@@ -4,8 +4,6 @@ Clients change the ACL of one znode. The znode's `aversion` numbers the ACLs, an
 force at each response is known: exactly, or up to the changes whose outcome is unknown. Start with `admitted`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ up. Buffers have no limit, so there is no back-pressure.
 Read `Socket._send`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -6,8 +6,6 @@ loop resumes it after that much simulated time. So it stops while the process is
 Start with `AppThread.resume`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ While a client is partitioned from a machine, everything that either sends is lo
 data breaks when the partition ends.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from synod.base import Micros

@@ -4,8 +4,6 @@ A client does one operation at a time: it reads or writes a register, takes a lo
 `_workloads` adds transactions, ACLs and persistent watches. Values are unique, so that a read identifies the write that it saw.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import random

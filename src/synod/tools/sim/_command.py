@@ -1,7 +1,5 @@
 """The `synod sim` command: runs many seeds in parallel processes, or one seed and prints its trace hash."""
 
-from __future__ import annotations
-
 import json as json_module
 import os
 import sys

@@ -4,8 +4,6 @@ A cell keeps working if only a minority of its disks is corrupted or wiped, so t
 No guarantee covers a rolled-back disk: only a plan that asks for `old_disks` has one.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from synod.base import SECOND, Configuration, Micros

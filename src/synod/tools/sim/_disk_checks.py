@@ -5,8 +5,6 @@ simultaneously. The `Hello` and its response can be delayed, so the main connect
 Plans and events call such a handshake a `look`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from synod.base import MILLISECOND, Micros, RemoteProtocolError

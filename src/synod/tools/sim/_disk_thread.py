@@ -1,7 +1,5 @@
 """Simulates the timing of a server's disk thread. The jobs run through the server's own `JobRunner`."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final

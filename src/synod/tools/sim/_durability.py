@@ -3,8 +3,6 @@
 The checker sees every vote that a machine sends. Of the disk it knows only what was synced, or found at a start.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final

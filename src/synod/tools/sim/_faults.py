@@ -34,8 +34,6 @@ are:
     requests in flight (`narrow`)                          3 per connection, and 1 kB in all
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ A client may store any bytes, including a copy of a log file. Recovery after a p
 record layout is described in docs/internals/formats.md.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 from zlib import crc32

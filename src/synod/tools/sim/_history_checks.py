@@ -4,8 +4,6 @@ Each check combines what the clients did and saw with the final state on which t
 functions in `_linearizability`, `_serializability`, `_lock_watch_checkers` and `_acl_checker`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from synod.core.tree import Tree

@@ -12,8 +12,6 @@ Ref: Wing & Gong 1993; Lowe 2017 (memo); Herlihy & Wing 1990 s3.2 (locality); Gi
 unique values make it easy).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 The checkers for registers are in `_linearizability`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ Tasks and futures hash to their serial number, so that asyncio's sets of them ha
 Start with `SimulatedLoop.turn`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

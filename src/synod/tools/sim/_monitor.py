@@ -18,8 +18,6 @@ The monitor never forgets a vote. A disk whose record is corrupted, or replaced 
 It covers one more case that the model leaves out: in a restored cell, the creation is the slot after those of the backup.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 

@@ -4,8 +4,6 @@ Requests go to any replica that believes it is the leader, sometimes to two conc
 must reject those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

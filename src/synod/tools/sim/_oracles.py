@@ -7,8 +7,6 @@ A disk may be wiped, rolled back or corrupted, and then the replica or its peers
 each incarnation of a member, whatever happens to its disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

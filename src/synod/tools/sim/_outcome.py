@@ -1,7 +1,5 @@
 """The outcome of a run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from synod.base import Micros

@@ -3,8 +3,6 @@
 Ref: Groce et al. 2012 (swarm testing: leaving features out finds more than using all of them always).
 """
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import dataclass, fields, replace
@@ -240,7 +238,7 @@ class Plan:
         # A duration such as `0.05 * SECOND` is a float, which the compiled core would refuse.
         for field in fields(self):
             value = getattr(self, field.name)
-            if field.type in ("int", "Micros") and isinstance(value, float) and math.isfinite(value):
+            if field.type in (int, Micros) and isinstance(value, float) and math.isfinite(value):
                 object.__setattr__(self, field.name, round(value))
 
     @classmethod
@@ -401,7 +399,7 @@ class Plan:
             clients: The number of the simulator's built-in clients. `run` and `check` start none.
             keys: The number of registers that the built-in clients use.
         """
-        nothing: dict[str, Any] = {f.name: False if f.type in ("bool", bool) else 0 for f in fields(cls)}
+        nothing: dict[str, Any] = {f.name: False if f.type is bool else 0 for f in fields(cls)}
         sizes = {"replicas": replicas, "clients": clients, "keys": keys, "in_flight": 1, "election_beats": 5}
         times = {"delay": 500, "session_timeout_ms": 4_000, "fault_every": 500 * MILLISECOND}
         return cls(**{**nothing, **sizes, **times, "heartbeat": 100 * MILLISECOND, "power_cuts": 0.7})

@@ -15,8 +15,6 @@ must finish, and the checks are called.
 Start with `Simulation.process`, then `run`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace

@@ -4,8 +4,6 @@ No history checker covers these znodes. The replicas must agree on them at every
 the level itself. The comparison of their states and each tree's invariants check that.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from synod.wire import (

@@ -3,8 +3,6 @@
 Those that wait for an outcome advance virtual time themselves.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from synod.base import MILLISECOND, SECOND, Micros

@@ -13,8 +13,6 @@ A disk that is lost during the creation may be the creator's, or one that every 
 initial members again, unless the cell has started.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Starts a cell from the backup of an earlier one, and checks the guarantees of a restore."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 

@@ -7,8 +7,6 @@ or forget a vote. No other fault is injected during a scenario. Plans and report
 Start with `on_step`, then `_lost_write`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final

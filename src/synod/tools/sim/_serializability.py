@@ -7,8 +7,6 @@ checker verifies that no client observed a different order, and that no transact
 Start with `serializable`. Ref: Papadimitriou 1979; Herlihy & Wing 1990 s2 (strict: an order that agrees with time).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

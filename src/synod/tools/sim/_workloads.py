@@ -4,8 +4,6 @@ Each records the history that its checker needs: `_serializability.serializable`
 `_lock_watch_checkers.watches_complete`. Each has a separate random stream, so that changing one does not affect the others.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from synod.base import Micros

@@ -13,8 +13,6 @@ Start with `_run`: one run from an empty directory to the verdict.
   prints the verdict. The checker needs only the history, so `synod torment --check FILE` can repeat the check.
 """
 
-from __future__ import annotations
-
 from ._checker import Finding, Verdict, check_history
 from ._fault_proxy import FaultProxy
 from ._history import History, Record, Recorded, read_history

@@ -3,8 +3,6 @@
 `Certificates` holds the CA, and writes the files of each replica and of the clients; `_renewals` decides when.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime

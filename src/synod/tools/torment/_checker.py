@@ -3,8 +3,6 @@
 Start with `check_history`. Each guarantee has one function, which returns a message for each violation.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -10,8 +10,6 @@ Each start gets a new monotonic clock, which begins up to three years away from 
 or too slow, which is half of what the margin of a client's lease allows.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 import time

@@ -10,8 +10,6 @@ as after a TCP timeout. A lossy wire occasionally delays some data, and everythi
 Start with `FaultProxy`, then `_Pair`: the two connections that the proxy joins.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

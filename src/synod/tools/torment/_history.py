@@ -6,8 +6,6 @@ before the request is sent. When the response arrives, a second line with the sa
 flight at the end of the run. All other lines have `event`; a complete history ends with `end`.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ Over TLS, the proxy between replicas cannot read which replica is connecting. So
 and the proxy identifies the caller by the address. The file HOSTS has an address and a name on each line.
 """
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from typing import Any

@@ -5,8 +5,6 @@ on a busy machine the next fault often kills it before it has started. From then
 is stuck cannot excuse itself. Lossy links and slow disks count as working.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator

@@ -7,8 +7,6 @@ loopback addresses, so they use 127.77.0.0/24, which each namespace is configure
 The namespaces are anonymous, so they disappear with their processes. Start with `NetworkNamespaces.lay`, then `_rules`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -11,8 +11,6 @@ itself, also after a restart, and is then replaced.
 Start with `run`, then `_fault` and the methods below it, one for each fault class.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

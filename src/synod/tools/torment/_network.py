@@ -4,8 +4,6 @@ There are two implementations. `_fault_proxy` is a TCP proxy that needs no privi
 namespaces, where packets are really lost and TCP sends them again; it needs root.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol

@@ -8,8 +8,6 @@ time, and an interrupted change continues. A replica rejoins with an empty disk 
 it has caught up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final

@@ -1,7 +1,5 @@
 """Draw the faults of a run from a seed. The same seed gives the same plan, whatever the cell does."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

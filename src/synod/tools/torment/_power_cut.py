@@ -16,8 +16,6 @@ any other. The simulator's disk (`storage/_memory.py`) has the same model.
 Ref: Rebello et al. 2020 (pages are marked clean after a failed fsync).
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

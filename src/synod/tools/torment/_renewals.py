@@ -7,8 +7,6 @@ notice the files by themselves. The next step begins when all running replicas u
 must present its newest certificate. The report counts the steps as `renewals`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """The replica processes of a run: their configs, signals, disks and admin ports."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -6,8 +6,6 @@ majority, so the report adds how long a majority of the voters was running and c
 minutes without any such period, because replicas are killed faster than they start.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """The `synod torment` command: performs one run from an empty directory to the verdict, or checks a recorded one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

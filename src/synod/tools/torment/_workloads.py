@@ -3,8 +3,6 @@
 Start with `Worker.attempt`, then the subclasses from `Registers` on. `_checker` checks what they record.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

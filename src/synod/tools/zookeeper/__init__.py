@@ -12,8 +12,6 @@
 Read `_directory` first. docs/internals/decisions/storage.md gives the reasons.
 """
 
-from __future__ import annotations
-
 from ._convert import Converted, convert
 from ._directory import Recovered, read_directory
 

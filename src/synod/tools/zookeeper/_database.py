@@ -8,8 +8,6 @@ transaction that writes a field decides its value, whatever the snapshot had.
 So no change can fail here. In the middle of a replay, a znode may be missing or lack its parent.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from dataclasses import dataclass, field

@@ -23,8 +23,6 @@ that the end of an epoch is missing. Nothing shows that the very last records ar
 zxid with the leader's.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

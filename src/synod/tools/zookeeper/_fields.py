@@ -3,8 +3,6 @@
 Integers are big-endian. A string or buffer is a length and that many bytes, and a length of -1 means null.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable

@@ -8,8 +8,6 @@ ZooKeeper fills a log with zeros in advance. After a crash, the last record may 
 written. The server never acknowledged such a record, and ignores it. Anything else that is invalid is damage.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import struct

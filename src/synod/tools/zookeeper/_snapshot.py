@@ -8,8 +8,6 @@ The digest exists from ZooKeeper 3.6 on, and the last zxid from 3.9 on. Each can
 `snapshot.compression.method=gz`, the whole file is compressed.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import struct

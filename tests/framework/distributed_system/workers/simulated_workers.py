@@ -1,7 +1,5 @@
 """Workers and callers as simulated processes, for tests that script a situation in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

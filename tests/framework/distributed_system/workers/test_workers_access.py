@@ -1,7 +1,5 @@
 """Only a writer of the namespace can call its workers, although every reader finds their secrets in the registry."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import struct

@@ -1,7 +1,5 @@
 """A worker whose handler is broken gets few requests, and bad input slows no worker down."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A write that gets its key's lock on a full worker neither stalls the key, nor loses its turn again and again."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

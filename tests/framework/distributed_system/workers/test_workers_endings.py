@@ -1,7 +1,5 @@
 """A program can end its event loop, or cancel every task, while a handler's thread runs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """The promises of `handler=` hold through kills, pauses, partitions and restarts. `worker_history.py` has the scenario."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

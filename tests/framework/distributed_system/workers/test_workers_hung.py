@@ -1,7 +1,5 @@
 """A worker logs where a read hangs, but does not flood its log with reads that are long by design."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The kernel keeps a connection between a caller and a worker for as long as the worker's session can survive a partition."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """A worker's slots limit the results that it holds for a slow caller, and a frozen caller keeps neither a slot nor a key."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

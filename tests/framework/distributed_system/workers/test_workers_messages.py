@@ -1,7 +1,5 @@
 """A mistake with `handler=` is refused or logged, with its real cause and a cure that works."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """A dict of handlers: which worker gets a request, which limits hold, and what an unknown operation does."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 

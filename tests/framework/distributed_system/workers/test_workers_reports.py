@@ -1,7 +1,5 @@
 """Workers publish the counts of their operations, and callers publish that they find no worker."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

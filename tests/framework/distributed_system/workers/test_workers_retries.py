@@ -1,7 +1,5 @@
 """What a program's retry loop, and a service that calls the workers, make of a handler's failure."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """A read is repeated after its worker is lost, but only one of its attempts saves. A handler sees that it is abandoned."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from concurrent.futures import ThreadPoolExecutor

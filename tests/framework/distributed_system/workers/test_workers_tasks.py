@@ -1,7 +1,5 @@
 """A service's task that calls the workers uses an attempt if its handler has started, and none in an outage."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """The threads in which a worker runs a plain handler."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

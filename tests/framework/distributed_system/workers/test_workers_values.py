@@ -1,7 +1,5 @@
 """What travels between a caller and a handler: JSON data with bytes anywhere inside, up to 32 MiB, and nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import dataclasses

@@ -1,7 +1,5 @@
 """No request waits in vain, and no worker exceeds its `concurrency`, when callers give up or a backlog forms."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -11,8 +11,6 @@ Some reads save too, in a key of their own run. Handlers send nested requests, a
 Random faults seldom hit a handler. The simulator's plan therefore hits only the replicas, and `Saboteur` aims at the processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

@@ -4,8 +4,6 @@ Its arguments are an empty directory, a key of `SCENARIOS`, and the workers' PYT
 This process is the caller, on a fourth host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Processes of `worker_program.py` under a supervisor, and the scenarios that run on a configured cell and on machines."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -3,8 +3,6 @@
 A request's `method` names the operation, and its `path` names the request. Each run appends a line to `DIRECTORY/events`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import hashlib

@@ -1,7 +1,5 @@
 """The body of a write has a limit, which applies before synod stores the body."""
 
-from __future__ import annotations
-
 import json
 
 import litestar

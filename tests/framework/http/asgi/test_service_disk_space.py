@@ -1,7 +1,5 @@
 """Uploads get 503 before they fill the disk for temporary files, which a replica may share."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -3,8 +3,6 @@
 `Sender` is the forwarding instance, and also works with real internal ports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

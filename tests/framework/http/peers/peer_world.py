@@ -1,7 +1,5 @@
 """Peers for tests of the traffic inside the cluster: real internal ports, and ones that send chosen bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Requests to other instances: each failure says whether the peer can have processed them, and nothing is left behind."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """A forwarded request: the application sees it as its caller sent it, and the caller gets the application's answer."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

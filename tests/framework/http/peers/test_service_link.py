@@ -1,7 +1,5 @@
 """The link between two instances: what arrives, what memory it takes, and what a caller is told when it fails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import itertools

@@ -1,7 +1,5 @@
 """The parsers of the link accept any bytes, split anywhere: they handle valid frames, and close the link at an invalid one."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

@@ -1,7 +1,5 @@
 """The link on real connections to an internal port: TLS, both event loops, the drain, and the fallback to HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

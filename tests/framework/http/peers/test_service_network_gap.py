@@ -1,7 +1,5 @@
 """Both ends of a connection to an internal port notice when the other end has vanished in a network gap."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

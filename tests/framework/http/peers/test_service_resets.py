@@ -1,7 +1,5 @@
 """A sender that gives up a request resets its connection, so that its kernel stops resending the request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """The parser of a peer's answer: the same result however the bytes arrive, and no second request after anything odd."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

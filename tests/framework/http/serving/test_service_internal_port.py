@@ -1,7 +1,5 @@
 """The port for other instances: only they get in, and it ends without leaving a request's outcome unknown."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

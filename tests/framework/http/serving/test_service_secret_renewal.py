@@ -1,7 +1,5 @@
 """An internal port replaces its secret when access ends, and no request of a caller with the current entry fails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

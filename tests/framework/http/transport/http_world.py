@@ -1,7 +1,5 @@
 """Small HTTP instances on the test's own event loop. Each sends the exact bytes that the test chooses."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

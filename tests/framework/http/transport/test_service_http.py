@@ -1,7 +1,5 @@
 """Requests of a DistributedSystem over HTTP: each response and each exception means applied, not applied, or unknown."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

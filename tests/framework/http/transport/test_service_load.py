@@ -1,7 +1,5 @@
 """The load report: what an instance measures, and the header that carries it."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

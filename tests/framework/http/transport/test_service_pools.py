@@ -1,7 +1,5 @@
 """Connections to instances: one that hangs uses up no others, and old connections are replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from types import SimpleNamespace

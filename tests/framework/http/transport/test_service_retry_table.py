@@ -1,7 +1,5 @@
 """The decision to send a request again, for every result of an attempt in every situation."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from synod.framework.http.transport._retry import Result, Situation, Step, next_step

@@ -1,7 +1,5 @@
 """The HTTP transport, for httpx2 and httpx: which instance gets a request, when it is repeated, and when it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

@@ -1,7 +1,5 @@
 """A web framework at an edge site responds truthfully to an uncaught failure of a call, after the application's handlers."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

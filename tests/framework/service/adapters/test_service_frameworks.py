@@ -1,7 +1,5 @@
 """`synod.Service` around applications of FastAPI, Litestar, Starlette and Django, as their own manuals write them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

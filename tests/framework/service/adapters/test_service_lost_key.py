@@ -1,7 +1,5 @@
 """A request that has lost its key stops, however it is waiting for a thread. A blocked event loop is named as the cause."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

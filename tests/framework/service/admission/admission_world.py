@@ -9,8 +9,6 @@ A handler is a list of steps, each with its seconds:
     query    needs one of four database connections, which the scheduler cannot see
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

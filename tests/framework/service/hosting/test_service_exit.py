@@ -1,7 +1,5 @@
 """Programs that end without closing their system: they end by themselves, print no traceback and release their lock."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

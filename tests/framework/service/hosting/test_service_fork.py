@@ -4,8 +4,6 @@ In the child every public method raises at once, and the child's end closes noth
 The exception is a blocking system on a configured cell, which connects again.
 """
 
-from __future__ import annotations
-
 import inspect
 import subprocess
 import sys

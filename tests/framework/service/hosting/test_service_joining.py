@@ -1,7 +1,5 @@
 """Tests of an application pass in any order, whether or not they run its lifespan."""
 
-from __future__ import annotations
-
 import asyncio
 
 import httpx2

@@ -1,7 +1,5 @@
 """What a write leaves in the log: a warning for a broken promise, and no error for an ordinary cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

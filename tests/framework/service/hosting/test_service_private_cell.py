@@ -1,7 +1,5 @@
 """A service without a configured cell keeps its records, under `synod run` and under other servers, and never splits them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

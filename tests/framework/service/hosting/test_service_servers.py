@@ -1,7 +1,5 @@
 """`synod.Service` under the ASGI servers that people use, with several processes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The generator of a streamed answer ends within its run, however the stream breaks off."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -1,7 +1,5 @@
 """A server's second worker does not start with a temporary cell of its own, but other groups of processes do."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

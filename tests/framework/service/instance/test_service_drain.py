@@ -1,7 +1,5 @@
 """An operator drains an instance: its entry has the weight 0 until the wish is taken back."""
 
-from __future__ import annotations
-
 import httpx2
 from starlette.applications import Starlette
 from starlette.requests import Request

@@ -1,7 +1,5 @@
 """An instance that dies without a supervisor: the others notice it before its session is over."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

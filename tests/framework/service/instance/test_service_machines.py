@@ -1,7 +1,5 @@
 """Instances on two machines find each other through the cell, and speak TLS without any set-up."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import subprocess

@@ -1,7 +1,5 @@
 """The middleware: a write runs under the fenced lock on its key, cluster-wide; a read passes through."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Paths of keys: any str or bytes has one that a cell accepts, and different keys have different paths."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Registration and discovery: an entry exists while its instance lives, and clients' views follow the entries."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -3,8 +3,6 @@
 No instance stays registered after its end, no lock stays held, and a key has at most one owner.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator

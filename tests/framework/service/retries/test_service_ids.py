@@ -1,7 +1,5 @@
 """What makes two requests with one `Idempotency-Key` the same request."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from hypothesis import given

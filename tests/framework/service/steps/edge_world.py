@@ -3,8 +3,6 @@
 A test is a coroutine that runs in the site's first instance. `EdgeWorld.ask` serves a request there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """An application at an edge site, as real processes: what the simulator cannot show."""
 
-from __future__ import annotations
-
 import pytest
 
 from _cells import FEW_SHARDS, wait_for

@@ -3,8 +3,6 @@
 All times are virtual.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

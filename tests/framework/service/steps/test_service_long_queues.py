@@ -1,7 +1,5 @@
 """A burst of requests to one key queues rather than fails. Two instances run in the simulator, so waiting takes no time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

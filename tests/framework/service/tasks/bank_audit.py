@@ -1,7 +1,5 @@
 """What must hold in `simulated_bank` once no call is pending. The audit sees only responses and the states of accounts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ paused, partitioned and restarted, and lose replies to their saves. Their clocks
 `cd tests; python -m framework.service.tasks.bank_scenarios 0 500` runs seeds by hand and prints those that fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

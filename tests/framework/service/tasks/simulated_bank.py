@@ -12,8 +12,6 @@
 Each kind may have a delay. `Bank` is the service and its auditor; `bank_scenarios` has the clients and the faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Stored calls and watchers in the simulator: see `simulated_bank`, `bank_scenarios` and `bank_audit`."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -4,8 +4,6 @@ In the simulator, an instance loses its session while the packets to it are dela
 to the other instances. The first instance rejoins, takes over all keys, and then receives the first attempts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from unittest import mock
 

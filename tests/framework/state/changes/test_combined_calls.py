@@ -1,7 +1,5 @@
 """Callers share a search only if it began after their call, and a canceled caller takes nothing from the others."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

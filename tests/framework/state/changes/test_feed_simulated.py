@@ -3,8 +3,6 @@
 The writes are a fixed list. Each one also increments a znode's version, so the state after any number of writes is known.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """`synod dashboard` as a real process."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

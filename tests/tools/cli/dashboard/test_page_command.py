@@ -1,7 +1,5 @@
 """`synod dashboard`: one browser gets the user's own rights, for as long as any replica runs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.server

@@ -1,7 +1,5 @@
 """The dashboard of a `--join` cell, which always has TLS, in a real browser: a read-only user looks, and an operator acts."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 

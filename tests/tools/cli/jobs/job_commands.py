@@ -1,7 +1,5 @@
 """Fixtures that run job commands against a cell."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`synod once`, `synod cron`, `synod jobs`: of several hosts with the same command, one runs it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Chooses the backend of a system, by the table in `replicas._placement`."""
 
-from __future__ import annotations
-
 from synod.client._internal import is_at_edge
 from synod.framework.distributed_system.replicas import place
 

@@ -13,8 +13,6 @@ a function for each *operation*, which is a name that the caller chooses. A *slo
 `CONCURRENCY` is the default, both for a missing integer and for an operation that the dict of integers omits.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, NamedTuple

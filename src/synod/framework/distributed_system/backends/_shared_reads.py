@@ -13,8 +13,6 @@ A caller only joins a read that began after its own call. The result is therefor
 whatever its `max_age` is, and includes the system's own writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

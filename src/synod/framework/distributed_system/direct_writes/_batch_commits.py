@@ -13,8 +13,6 @@ reports no refusal. It returns such keys to its caller, whose single writes wait
 Start with `BatchCommits.take` and `save`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Container, Sequence

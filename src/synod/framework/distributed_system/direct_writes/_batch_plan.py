@@ -21,8 +21,6 @@ the transaction, or that its znode was created with. Such a key also loses its A
 Start with `BatchPlanner.plan`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple

@@ -16,8 +16,6 @@ sent with it as *followers*. They keep their positions in the line, so a rejecte
 Start with `KeyTurns._advance`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Container, Sequence

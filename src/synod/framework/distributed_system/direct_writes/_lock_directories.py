@@ -10,8 +10,6 @@ directory unless its latest lock on the key, a moment ago, has found that direct
     an expected one is missing      a rejected transaction, and a second round trip
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

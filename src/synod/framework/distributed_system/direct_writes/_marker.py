@@ -15,8 +15,6 @@ run only while no system has a receipt (`_direct_commits`).
 The proof fails while others lock or write in the namespace. Some batches then do without a marker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Final

@@ -8,8 +8,6 @@ Places have a time to live instead of a session, because they must still tell th
 Only this object changes them, so it knows their versions. If it loses track, it abandons them and creates others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

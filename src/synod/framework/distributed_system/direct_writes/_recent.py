@@ -1,7 +1,5 @@
 """A table of hints that expire."""
 
-from __future__ import annotations
-
 from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")

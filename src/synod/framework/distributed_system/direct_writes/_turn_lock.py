@@ -1,7 +1,5 @@
 """The `Lock` of a call that has first waited for its turn (`_key_turns`), and the lock metrics of a call that needs none."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator

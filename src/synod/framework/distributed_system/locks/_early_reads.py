@@ -5,8 +5,6 @@ every earlier write. The result stays current while the lock is held, but the lo
 `LockedKey` therefore lets nothing depend on an old result unless the cell has checked it.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """What `system.locks` returns: the holders of a namespace's locks, read from their queues in the cell."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping

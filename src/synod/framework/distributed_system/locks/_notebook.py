@@ -1,7 +1,5 @@
 """Recognizes the cells of a notebook, which are one caller although the kernel runs each in a new task."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

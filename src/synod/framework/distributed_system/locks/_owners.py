@@ -1,7 +1,5 @@
 """The owner of a lock: a task, the job that a thread runs (`threads.ThreadCaller`), or a notebook."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ A signal handler can raise between any two steps of a release, which is then sta
 a *ticket*, which can be used only once. A change of a list is atomic, so this needs no mutex, which the handler could find locked.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from synod.client._internal import Block

@@ -1,7 +1,5 @@
 """`fencing_token()`: the token of the write whose handler is running, in a `DistributedSystem` or in a service."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Aligns the tables that `system.nodes` and `system.locks` print as."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from synod.base._internal import format_table

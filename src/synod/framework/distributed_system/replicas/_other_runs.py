@@ -8,8 +8,6 @@ For each lock that it holds, a process locks one byte of an empty file, at an of
 operating system frees those bytes when the process ends, and a forked child does not inherit them. Any number of locks needs one descriptor.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import inspect

@@ -17,8 +17,6 @@ or a `SYNOD_SECRET` that is set but empty. Any other possible host name, such as
 causes only a warning. A name with a port is accepted only for machines, where it means what it means in `--join`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

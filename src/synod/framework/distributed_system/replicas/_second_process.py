@@ -4,8 +4,6 @@ Each process holds one of a few names that the operating system frees when the p
 behind. There are several names, so that a third process still finds the second after the first has ended.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import logging

@@ -1,7 +1,5 @@
 """Waits for the store until a request's deadline."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from typing import TypeVar

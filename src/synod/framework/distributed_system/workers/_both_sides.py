@@ -1,7 +1,5 @@
 """What a system with `handler=` has while it is open: the means to call the namespace's workers, and its own workers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -13,8 +13,6 @@
 `_lazy_timeout`            a timeout that starts no timer unless the operation has to wait
 """
 
-from __future__ import annotations
-
 from ._body_copies import with_disk_check
 from ._body_limit import checked_limit
 from ._bypasses import bypasses_of

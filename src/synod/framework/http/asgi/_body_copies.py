@@ -5,8 +5,6 @@ runs short, the application's `receive` fails as a write to a full disk would. F
 their response is replaced before anything can save it for a retry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math

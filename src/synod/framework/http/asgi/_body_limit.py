@@ -9,8 +9,6 @@ any other when the body reaches the limit. Requests without a key are streamed t
 limit their size.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable, Mapping

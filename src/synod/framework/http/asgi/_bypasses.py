@@ -3,8 +3,6 @@
 Middleware and dispatchers look alike from outside. So only known classes are trusted, and not their subclasses.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from typing import Any, Final

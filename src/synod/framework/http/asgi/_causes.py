@@ -3,8 +3,6 @@
 The message is never kept, because it may contain secrets. The scope holds a list, which all copies of the scope share.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ._problems import Problem

@@ -12,8 +12,6 @@ rarer checks. All instances measure the same disk, so they need no common count.
 Django's ASGI handler copies a form once more, where nothing can check it. Such a planned copy needs space beside the reserve.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

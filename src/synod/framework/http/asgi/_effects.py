@@ -7,8 +7,6 @@ writes that inherit the request's context count. The handler's other effects are
 without a run. A single count would need a context variable in every keyed write.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Iterator
 from contextvars import ContextVar

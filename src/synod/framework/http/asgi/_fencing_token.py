@@ -1,7 +1,5 @@
 """Calls an application for a write under a lock, and passes the fencing token to the application and to the caller."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ._lazy_timeout import lazy_timeout

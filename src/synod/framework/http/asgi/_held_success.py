@@ -16,8 +16,6 @@ the status, so a failure breaks the response off, and the client sees that it is
 `HeldSuccess` decides about each message. A service uses it in `service.steps`, and `KeyedRequests` calls `run_holding_success`.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from typing import Final

@@ -4,8 +4,6 @@ The record of a key that synod has generated counts toward no quota, so a visito
 internal port accepts such keys. Both ways to it, the public port and `Transport`, first call `rename_reserved_keys`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

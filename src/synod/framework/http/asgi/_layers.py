@@ -1,7 +1,5 @@
 """Inspects the application that a `Service` wraps, which may be hidden behind layers of middleware."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ immediately. So the operation is started first, and the timer is set only if the
 A keyed write takes the first step itself, which saves a coroutine for each message, and then calls `finish_within`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import types
 from collections.abc import Awaitable, Generator

@@ -37,8 +37,6 @@ A request that fails after it has called a keyed function also gets "perhaps", u
 without a key, see `_effects`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterable

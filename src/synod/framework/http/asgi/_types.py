@@ -1,7 +1,5 @@
 """The types of the ASGI interface, the path and header that synod reserves, and the HTTP methods that only read."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ The application receives the body unchanged. A large body is spooled to a tempor
 proxy. Start with `Upload.read`, then `Upload.receive`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

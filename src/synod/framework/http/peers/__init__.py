@@ -12,8 +12,6 @@ request may have been processed.
     the keys that a request's callers hold                `_call_chain`
 """
 
-from __future__ import annotations
-
 from ._call_chain import chain_header, chain_of, own_chain, propagating_chain
 from ._client import (
     CONNECT_S,

@@ -4,8 +4,6 @@ A handler that holds a key may call a service, directly or through other request
 would wait for its own caller. So internal requests carry the *chain* of held keys in the header `synod-chain`.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator, Sequence
 from contextvars import ContextVar

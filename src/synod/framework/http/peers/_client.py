@@ -13,8 +13,6 @@ reads.
 Start with `PeerClient.request`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import math

@@ -12,8 +12,6 @@ The exceptions of this module are internal. Their users translate them into an H
 Start with `Connection.data_received`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator
 from types import TracebackType

@@ -10,8 +10,6 @@ At most a part or two is buffered, so a slow caller slows the peer down, and vic
 Start with `forward`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, MutableMapping

@@ -29,8 +29,6 @@ Every response has this flow control, because any response may be a stream. Requ
 `_link_sender` and `_link_owner` are the two ends. Start with `LinkProtocol.data_received`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from contextvars import Context

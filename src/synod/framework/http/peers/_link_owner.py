@@ -5,8 +5,6 @@ It is a small ASGI server: each request runs in a task of its own, and the appli
 Start with `LinkServer.frame_received`, then `_Request.send`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import logging

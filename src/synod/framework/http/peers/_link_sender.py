@@ -12,8 +12,6 @@ requests, and closes when its last response has arrived. The next request opens 
 Start with `Links.open`, then `Link.call` and `Call.pass_back`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

@@ -8,8 +8,6 @@ will. If it `is_replaceable`, its locks are about to be broken, and it can then 
 That is only a guess about time: whatever the caller does next must also be safe if the instance is alive.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@
 response to HEAD, drops trailers, limits the size of the headers, and determines whether the connection can be reused.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import httptools

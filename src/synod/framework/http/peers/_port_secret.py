@@ -1,7 +1,5 @@
 """The secret of an internal port, which can be replaced while callers use it."""
 
-from __future__ import annotations
-
 import hmac
 import secrets
 

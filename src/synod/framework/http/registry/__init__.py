@@ -6,8 +6,6 @@
 `_rates`     the recent rates in those reports, and in those of workers
 """
 
-from __future__ import annotations
-
 from ._paths import SERVICES, new_service_path, service_path
 from ._rates import WINDOW_S, Counts, Rates
 from ._reports import Reports

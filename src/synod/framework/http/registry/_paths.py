@@ -1,7 +1,5 @@
 """The paths of the service registry."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import SERVICES_PATH, UserError

@@ -1,7 +1,5 @@
 """Turns counters into their recent rates, which the instances of services and the workers report to operators."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ watch that znode, and for one minute they keep an ephemeral report below it. Onc
 replica, instances keep their reports for as long as they run. Start with `Reports._follow`.
 """
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import contextlib

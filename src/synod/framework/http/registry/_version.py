@@ -1,7 +1,5 @@
 """The version of the application, which instances publish for operators."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

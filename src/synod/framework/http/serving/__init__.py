@@ -8,8 +8,6 @@
 `_supervisor`                      the channel to `synod run`
 """
 
-from __future__ import annotations
-
 from ._address_watch import AddressWatch
 from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of

@@ -7,8 +7,6 @@ out because they often contain tokens.
 Each line has the time until the response started. Health checks are not logged.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from functools import partial

@@ -10,8 +10,6 @@
 A rolling restart keeps the old instances if the new ones do not start. Start with `AddressWatch.check`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -20,8 +20,6 @@ A forwarded write passes through the outer middleware in two instances. The forw
 handler changed in the user's session, and some middleware sets its cookie on every response.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Iterable

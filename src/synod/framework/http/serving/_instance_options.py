@@ -5,8 +5,6 @@ another session timeout, and the instance then logs a warning. By default, synod
 s.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final

@@ -18,8 +18,6 @@ that moment is then known to be unprocessed.
 Start with `InternalPort.open`, then `_SecretGuard`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

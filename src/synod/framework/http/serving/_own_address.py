@@ -1,7 +1,5 @@
 """Chooses the address that an instance or a worker publishes with its internal port."""
 
-from __future__ import annotations
-
 import asyncio
 
 from synod.client import Cell

@@ -12,8 +12,6 @@ The port of a `DistributedSystem`'s worker keeps its secret. That secret alone r
 live session as well.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final

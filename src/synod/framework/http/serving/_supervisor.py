@@ -8,8 +8,6 @@ The supervisor sends only one signal: it closes its end for writing when all ins
 the supervisor dies, the kernel closes it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

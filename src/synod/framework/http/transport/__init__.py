@@ -13,8 +13,6 @@
 `_load` has both ends of the header in which an instance reports its load.
 """
 
-from __future__ import annotations
-
 from ._balancers import key_bytes
 from ._discovery import Discovery
 from ._load import LoadMeter, LoadReports, format_report, parse_report

@@ -1,7 +1,5 @@
 """Creates a balancer for each registered service that a client calls, and keeps it up to date through `Discovery`."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TypeVar
 

@@ -3,8 +3,6 @@
 Only callers have this information. While someone is looking, a random sample of them reports it (see `registry._reports`).
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -10,8 +10,6 @@ An instance that leaves deliberately updates the service's znode, and with it `m
 its entry. An expired session does not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping

@@ -12,8 +12,6 @@ Ref: gRPC A51; xds.data.orca.v3.OrcaLoadReport; Envoy, source/common/orca. Only 
 are read.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

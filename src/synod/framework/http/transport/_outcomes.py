@@ -17,8 +17,6 @@
 `classify_failure`.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Awaitable, Callable
 from types import ModuleType

@@ -10,8 +10,6 @@ tables, any write is retried that has the caller's own `Idempotency-Key`.
 Start with the table in `_retry`, which decides what follows each attempt. `OwnedService.send` carries that out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

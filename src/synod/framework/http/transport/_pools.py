@@ -10,8 +10,6 @@ is open may leave an entry that counts as used until the pool is closed [httpcor
 Start with `ConnectionPools.handle_async_request`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

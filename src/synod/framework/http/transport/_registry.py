@@ -1,7 +1,5 @@
 """The conversion between the entries of the service registry and endpoints."""
 
-from __future__ import annotations
-
 from typing import Final
 from urllib.parse import urlsplit
 

@@ -28,8 +28,6 @@ retry but false of the payment, so the response is discarded. Either a later ret
 gets the error of the lost attempt, which says that the outcome is unknown.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import NamedTuple
 

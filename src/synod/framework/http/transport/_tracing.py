@@ -1,7 +1,5 @@
 """Reports each request to a service to telemetry: one span, with an event for each failed attempt."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable
 from contextvars import ContextVar

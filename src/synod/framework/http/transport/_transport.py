@@ -8,8 +8,6 @@ The two libraries have the same interface but different types, so the transport 
 Start with `Transport.handle_async_request`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

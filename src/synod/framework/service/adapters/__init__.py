@@ -17,8 +17,6 @@
 Start with the table `PATCHES` at the end of a framework's module. A method has one row, whose wrapper does all its jobs.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

@@ -10,8 +10,6 @@ behind middleware, a view with `BackgroundTasks` runs in an asyncio task of its 
 
 # ruff: noqa: ANN401 -- classes and objects of the frameworks
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Coroutine

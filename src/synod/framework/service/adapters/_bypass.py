@@ -7,8 +7,6 @@ While a test's cell is open, the requests of Django's and Flask's test clients t
 transaction, and whose client collects templates and contexts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

@@ -5,8 +5,6 @@ Without a response, Django leaves database connections and uploaded files open, 
 
 # ruff: noqa: ANN401 -- classes and objects of the framework
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import importlib

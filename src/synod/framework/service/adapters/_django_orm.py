@@ -2,8 +2,6 @@
 
 # ruff: noqa: ANN401 -- classes and objects of the framework
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -11,8 +11,6 @@ ended. It leaves earlier in three cases:
 
 # ruff: noqa: ANN401 -- classes and objects of the framework
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack

@@ -8,8 +8,6 @@ invite a retry, and middleware may need the exception to roll back. Likewise, a 
 a read. In a write, only a transaction knows whether anything was applied. At an edge site, `SiteCalls` knows it too.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from typing import Final

@@ -5,8 +5,6 @@ may send a request to another application in this process. That application's vi
 view gets their errors as a response and decides for itself.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar

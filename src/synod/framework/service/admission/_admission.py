@@ -16,8 +16,6 @@ has a cached response.
 Start with `Admission.enter`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import math

@@ -1,7 +1,5 @@
 """Counts and logs the writes that never ran. They do not run later either, because they could overwrite a newer write."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -5,8 +5,6 @@ after `WASTED_MIN` responses. Until then, a sudden overload can block the event 
 of a route that computes for 40 ms, that stall lasts up to 7 s. After a longer wait, the route also serves well below its capacity.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Final

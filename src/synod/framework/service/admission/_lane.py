@@ -5,8 +5,6 @@ work alone fills the pool, such as writes with a key, all requests wait there. A
 gets about a second of work (`RESERVE_S`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Final, Generic, Protocol, TypeVar

@@ -4,8 +4,6 @@ A timer, the *tick*, is on time only if the loop has had nothing else to do. Onc
 are timed too: the stretches of their code between two waits.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 A request *suffers* if it has waited for over a second, or if its caller has given up because of the load.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from typing import Final

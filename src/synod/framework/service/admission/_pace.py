@@ -10,8 +10,6 @@ No cost and no capacity is estimated, because a wrong estimate would leave the l
     connections wait, for up to a second           wait, because uvloop accepts one connection in each iteration
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ._loop_watch import Tick

@@ -16,8 +16,6 @@ So is that of a request which the application has cut short, because its caller 
 Routes whose work is in threads, as in Flask and Django, get equal numbers of free turns, whatever their cost.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final, Generic, TypeVar
 

@@ -4,8 +4,6 @@ uvicorn discards a body when its caller leaves, but the write may still have to 
 after 64 KiB that nobody has asked for, so it would not notice that the caller has left.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from dataclasses import dataclass

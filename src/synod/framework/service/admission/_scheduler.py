@@ -19,8 +19,6 @@ back keeps those waves going. Operators are advised to limit one route, because 
 routes share.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Measures how long a request blocks the event loop: the time of each step, from one `await` that suspends to the next."""
 
-from __future__ import annotations
-
 import types
 from collections.abc import Awaitable, Callable, Generator
 from time import monotonic

@@ -8,8 +8,6 @@ Flask, Django (WSGI)  the executor of `WsgiAdapter`
 Django (ASGI)         none: each request gets a thread of its own
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

@@ -1,7 +1,5 @@
 """Adapts a service to what surrounds it: the ASGI server, outer middleware, and the web framework."""
 
-from __future__ import annotations
-
 from synod.framework._loops import on_loop
 
 from ._exits import contain_exits, exit_as_error, is_in_request, unkeyed_request

@@ -9,8 +9,6 @@ An eager task factory is left in place, and its tasks are not covered: anyio mus
 
 # ruff: noqa: ANN401 -- what coroutines and task factories take and return
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Generator, Iterator
 from contextlib import contextmanager

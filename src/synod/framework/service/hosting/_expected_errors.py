@@ -8,8 +8,6 @@ That line gives the reason, since the client of a canceled stream or background 
 level is INFO if a request with `busy="replace"` caused the cancellation, and WARNING otherwise.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final, TypeVar
 

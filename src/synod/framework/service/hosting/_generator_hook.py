@@ -10,8 +10,6 @@ generator of a connection that the request opened for the whole process.
 Start with `FirstIterationHook`, then `close_streams`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -22,8 +22,6 @@ places therefore do not stop a rolling restart.
 Start with `Lifespan.run`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import logging

@@ -4,8 +4,6 @@ Such middleware may hold a request slot or a database connection for each reques
 in the owner. If both instances run out, they deadlock. So a request that does not reach the service in time gets a 503.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

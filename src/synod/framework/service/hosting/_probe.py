@@ -5,8 +5,6 @@ process has exited. A timeout shows only that it is slow or far away, and a loca
 it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 

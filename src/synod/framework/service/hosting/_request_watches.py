@@ -1,7 +1,5 @@
 """Ends the watches of `Service.watch` and `Service.changes` with the request that has begun them."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 from weakref import WeakSet

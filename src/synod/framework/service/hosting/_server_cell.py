@@ -11,8 +11,6 @@ The first client that starts joins the cell, whether it belongs to the service o
 with the cell until it ends, because the lifespan can use tables after the instance has left.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import logging

@@ -19,8 +19,6 @@ uvicorn needs more care, because its frames also appear where it is not the appl
     the rest of uvicorn    a script runs uvicorn in a task, as a mock     on a thread's stack, but not in a task
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

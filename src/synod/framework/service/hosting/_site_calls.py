@@ -6,8 +6,6 @@ none was applied, and none is in flight       503, not applied
 any other                                     502, perhaps applied
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 

@@ -15,8 +15,6 @@ the private structures of the frameworks.
 
 # ruff: noqa: ANN401 -- objects of the frameworks
 
-from __future__ import annotations
-
 import inspect
 from typing import Any, Final
 

@@ -7,8 +7,6 @@ the old one. If the first worker keeps running, the second refuses to start.
 Processes that are started separately with `SYNOD_CELL=local` are meant to be independent, and claim different names.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import multiprocessing

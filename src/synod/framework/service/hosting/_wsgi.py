@@ -12,8 +12,6 @@
 Start with `WsgiAdapter.__call__`. The response bypasses a2wsgi, and goes through `_wsgi_response`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import logging

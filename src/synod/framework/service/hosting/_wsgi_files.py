@@ -1,7 +1,5 @@
 """The two file objects of a WSGI request: `wsgi.input` and `wsgi.file_wrapper` [PEP 3333]."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from typing import IO, Any, Final, Self

@@ -7,8 +7,6 @@ that have accumulated, so a fast stream needs few messages, and no part waits fo
 `ThreadResponse` runs in the thread. `Channel.relay` runs in the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -1,7 +1,5 @@
 """This process as an instance or a client of a service: how it joins, is reached, and leaves. Start with `_instance`."""
 
-from __future__ import annotations
-
 from ._access import ServiceAccess
 from ._background import Background, close_backgrounds, test_fixtures
 from ._edge import EdgeLink

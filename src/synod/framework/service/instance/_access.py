@@ -16,8 +16,6 @@ instance records its keys and its `state_ttl_s` and can become the planner, whic
 do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

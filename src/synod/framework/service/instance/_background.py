@@ -5,8 +5,6 @@ and Django. It ends with the process or the test, when another cell is configure
 that has committed keeps `synod state` from changing the state. A forked child starts its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import contextlib

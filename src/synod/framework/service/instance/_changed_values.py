@@ -14,8 +14,6 @@ or a changed type can separate the two, until the record is saved again.
 
 # ruff: noqa: ANN401 -- JSON
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import json

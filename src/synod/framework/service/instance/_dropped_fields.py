@@ -1,7 +1,5 @@
 """Compares the published schemas of two releases, to find the fields that only the older one has."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

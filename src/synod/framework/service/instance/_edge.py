@@ -14,8 +14,6 @@ instances of a site read that observer.
 The login says that a process is at a site. A variable from `synod run` would not reach scripts and job processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

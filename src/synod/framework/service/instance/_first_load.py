@@ -23,8 +23,6 @@ that affects only its queries. Other servers kill a slow start, whereas `synod r
 Start with `FirstLoad.wait`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -17,8 +17,6 @@ connection pool is not mistaken for an outage. Start with `Health.check`.
 The instance's report could not carry these problems, because reports exist only while someone is looking.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

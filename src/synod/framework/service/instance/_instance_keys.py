@@ -1,7 +1,5 @@
 """What an instance needs for writes that hold a key. `service.keys` implements these protocols with the instance's own parts."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Any, Protocol
 

@@ -5,8 +5,6 @@ is looking at the service, or Prometheus scrapes the cell. A report is written o
 confidential, so a report has the readers of the service's list of instances.
 """
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import time

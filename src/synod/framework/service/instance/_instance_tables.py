@@ -1,7 +1,5 @@
 """The engine of the tables in one instance or client. A client joins the state only for its first transaction."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -6,8 +6,6 @@ publishes which tables it copies, and one that starts beside it loads the same. 
 The published list ends with the last instance, so a query that was removed is not paid for forever.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 
 from synod.base import UserError

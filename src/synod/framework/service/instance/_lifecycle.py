@@ -12,8 +12,6 @@ refused connection.
 Start with `InstanceLifecycle.start`, then `InstanceLifecycle.close`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

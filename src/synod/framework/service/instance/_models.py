@@ -1,7 +1,5 @@
 """The models of a release's tables and views: what it publishes of each, and how it tries a stored record."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

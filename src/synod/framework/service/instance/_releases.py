@@ -6,8 +6,6 @@ The restart of an old instance during a deploy looks the same, so a withdrawn re
 A stored record may have no stack, but only a list of accepted models in no useful order. Nothing is withdrawn on the strength of that list.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection
 from typing import Final

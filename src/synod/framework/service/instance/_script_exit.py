@@ -4,8 +4,6 @@ An exit handler cannot set the exit status, and an immediate exit would skip oth
 exits with status 120 if it cannot flush a standard stream, which it tries after all handlers. See the manual of `sys.exit`.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

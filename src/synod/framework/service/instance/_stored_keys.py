@@ -17,8 +17,6 @@ spellings. It can also miss an edited or removed validator or converter of the a
 its types gets one at the next start, so a change of types must wait for the release after that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -13,8 +13,6 @@ The type of the exception behind a 5xx is noted where the request has run, also 
 Every request pays for a `Meter`, so it makes as few calls as it can.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left
 from collections import Counter

@@ -12,8 +12,6 @@ default from a constant. The published schemas therefore record the values that 
 A release that edits a default has other source files, so its value is a first one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import inspect

@@ -4,8 +4,6 @@ A test client without a lifespan has an event loop for each request. The store t
 HTTP requests run on that loop for as long as the WebSocket is open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -11,8 +11,6 @@ A removal begins with a release that gives the field the default None, so the re
 if no record has the field: instances of the previous release add records without it between a migration and the end of the deploy.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -13,8 +13,6 @@ Tables have a `Saver` and an `Attempt` of their own. The two sides share parts, 
 of a base class. A service with both tables and keys uses the classes of this package.
 """
 
-from __future__ import annotations
-
 from ._functions import FunctionDecorator, KeyedFunction, new_call
 from ._instance import KeyedInstance
 from ._unsaved_changes import refuse_outdated_list

@@ -8,8 +8,6 @@ So a call waits for its key, and is forwarded or rejected, like any other write.
 then `service._calls`, then `tasks.Functions.run`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import json

@@ -1,7 +1,5 @@
 """Gives one instance the saver, the loans and the call IDs of keys."""
 
-from __future__ import annotations
-
 from asyncio import get_running_loop
 from collections.abc import Awaitable, Sequence
 from functools import cached_property, partial

@@ -5,8 +5,6 @@ which argument has written a state. So the process in which the functions run re
 It cannot know the calls of other processes, or those before its start.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Refuses a list of saved state that would lack the calling write's own change, such as the item that it has just added."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from synod.base import UserError

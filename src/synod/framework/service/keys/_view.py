@@ -1,7 +1,5 @@
 """The result of `Service.view`: runs a query in the instance's engine, and turns its rows into models."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -10,8 +10,6 @@
 Only this module reads a kind from a path.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

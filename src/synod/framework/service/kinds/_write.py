@@ -13,8 +13,6 @@ instances send to each other and store for retries.
 A write has no field for its transaction, because a transaction creates writes itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final, Literal, NamedTuple
 

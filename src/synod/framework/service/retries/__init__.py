@@ -1,7 +1,5 @@
 """Recognizes the retry of a request, and finds what its first attempt returned. Start with `_idempotency`."""
 
-from __future__ import annotations
-
 from ._credentials import caller_of, fingerprint_of
 from ._idempotency import hide_automatic_key, ids_of
 from ._lifetime import Lifetime, request_id

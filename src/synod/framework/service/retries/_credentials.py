@@ -15,8 +15,6 @@ not count, because others may know the ID of a resource. If a header is mistaken
 is still applied once.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Container, Iterable

@@ -1,7 +1,5 @@
 """Identifies a write by its `Idempotency-Key` and a hash of its content, so that a retry can be recognized."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Iterator

@@ -15,8 +15,6 @@ kernel of a killed sender. The attempt that stores a record decides its lifetime
 retry is the one that is late, the record has only its usual lifetime.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Most requests await none. So `framework.service.keys` numbers the calls, and creates `RequestCalls.ids` at the first one.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """The stored response of a write that has an idempotency key: where it is stored, and whether it answers a retry."""
 
-from __future__ import annotations
-
 from synod.framework.http.asgi import Send
 from synod.framework.runs import Run
 from synod.framework.service.kinds import Write

@@ -7,8 +7,6 @@ it would let a reader test guesses of a password.
 A sealed record is `_HEAD`, a nonce of 12 bytes, and the record in AES-GCM.
 """
 
-from __future__ import annotations
-
 import hashlib
 from functools import cache
 from typing import TYPE_CHECKING, Final

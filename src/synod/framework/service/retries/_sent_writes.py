@@ -6,8 +6,6 @@ does not run if it finds the mark. A client's own retry ignores the mark, becaus
 The mark is a record of its own, with the short lifetime of a generated key.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

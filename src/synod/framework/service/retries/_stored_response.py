@@ -13,8 +13,6 @@ The records for keys that synod generates are encrypted (`_sealing`), and kept o
 client's key with their prefix, `synod-retry-`, is renamed (`_idempotency`).
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final, NamedTuple
 

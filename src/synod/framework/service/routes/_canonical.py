@@ -14,8 +14,6 @@ The canonical spellings are a stored format: instances of all versions must prod
     a validator, a custom converter  the result as a string, if it parses to the same value again
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Checks the `concurrency` of a service: one limit for all routes together, or a limit for each of some routes."""
 
-from __future__ import annotations
-
 import difflib
 import logging
 from collections.abc import Mapping

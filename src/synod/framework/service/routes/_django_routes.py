@@ -3,8 +3,6 @@
 The views of Django REST framework and django-ninja are recognized by their attributes.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import logging

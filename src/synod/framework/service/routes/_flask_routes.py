@@ -3,8 +3,6 @@
 Flask is recognized by its attributes, and is not imported. Start with `wsgi_routes`.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator, Mapping

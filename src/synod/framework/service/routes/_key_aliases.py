@@ -18,8 +18,6 @@ There is also a warning if one handler serves two paths with different dependenc
 `/orders` and `/purchases`, and if a function's key looks like a misspelling of a route's key.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Hashable, Iterator, Sequence
 from difflib import SequenceMatcher

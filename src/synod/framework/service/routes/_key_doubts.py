@@ -12,8 +12,6 @@
 Each doubt has an answer that keeps the keys as they are, so that stored state stays where it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 

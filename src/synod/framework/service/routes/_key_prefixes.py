@@ -1,7 +1,5 @@
 """Tells a prefix whose keys have no state yet from a prefix that no key can have. In doubt, a prefix is possible."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 What the application has documented itself is kept. Start with `describe_all`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from typing import Any, Final

@@ -3,8 +3,6 @@
 Unlike the templates that callers read (`synod.framework.directory.KeyRules`), a segment may mix parameters with literal text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from functools import lru_cache

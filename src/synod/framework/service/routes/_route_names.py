@@ -4,8 +4,6 @@ Frameworks do not all tell which route they have chosen, and a forwarded or refu
 of each method are joined into one regular expression, in the order in which the application tries them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

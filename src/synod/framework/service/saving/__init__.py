@@ -8,8 +8,6 @@
 `framework.service.keys` has another `Saver` and another `Attempt`, and shares the rest.
 """
 
-from __future__ import annotations
-
 from ._decision import REPEAT_ELSEWHERE
 from ._errors import problem_of
 from ._response import SavingResponse, current_response

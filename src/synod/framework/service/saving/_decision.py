@@ -23,8 +23,6 @@ began is stored, and its changes are saved again before its last byte. Of a tran
 If an error of synod has caused a 500, synod's own response replaces the application's, because it says whether a retry is safe.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, Protocol
 

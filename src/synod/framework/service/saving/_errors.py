@@ -1,7 +1,5 @@
 """Builds the response for a request whose state could not be loaded or saved, from the cause and the outcome."""
 
-from __future__ import annotations
-
 import logging
 
 from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError

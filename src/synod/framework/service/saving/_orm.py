@@ -8,8 +8,6 @@ is a sent call that has failed                            rolled back, because s
 ends in any other way, also with an error of its view     committed, as without synod
 """
 
-from __future__ import annotations
-
 import contextlib
 import operator
 from collections.abc import Awaitable, Callable

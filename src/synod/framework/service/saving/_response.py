@@ -6,8 +6,6 @@ failures from this module: it runs the handler in a separate task, passes the re
 normally when its generator has raised. So `adapters` reports the exceptions of views to `SavingResponse.note_raised`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

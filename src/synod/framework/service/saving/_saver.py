@@ -1,7 +1,5 @@
 """What the loop of a write asks of the code that loads and saves around a handler."""
 
-from __future__ import annotations
-
 from typing import Protocol, TypeVar
 
 from synod.framework.http.asgi import Send

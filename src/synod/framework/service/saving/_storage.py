@@ -1,7 +1,5 @@
 """An instance's store, and the steps around a handler that are the same for tables and for keys. Start with `Storage.call`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from functools import partial

@@ -1,7 +1,5 @@
 """One attempt of a write in a service with only tables. It commits, is rejected, or restarts after a conflict."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 
 from synod.base import NotApplied

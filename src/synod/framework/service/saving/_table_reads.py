@@ -1,7 +1,5 @@
 """Runs a request that is no transaction in a service with tables. If it changes a record, its response becomes a 500."""
 
-from __future__ import annotations
-
 import logging
 
 from synod.framework._work import CURRENT_WORK

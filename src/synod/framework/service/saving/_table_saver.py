@@ -4,8 +4,6 @@ A stored response is read before the handler runs. Reading it later would save a
 its handler.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from synod.base import SynodError

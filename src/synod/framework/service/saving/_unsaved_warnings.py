@@ -1,7 +1,5 @@
 """The warnings about changes that a write has made, and that no save has taken."""
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from typing import Final

@@ -1,7 +1,5 @@
 """What a write remembers of an exception that has left its view, because the response may not show it."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from synod.base import NotApplied, OutcomeUnknown

@@ -1,7 +1,5 @@
 """Takes a write to the owner of its key, and runs it there. Start with `_loops`, then `_steps`."""
 
-from __future__ import annotations
-
 from ._failures import FAILURES, respond_to_failure
 from ._loops import plain_write, serve_write, storage_of, stored_call_write
 from ._response_guard import with_connection_close

@@ -20,8 +20,6 @@ site gives up when both its `sync` and its pings fail.
 Start with `edge_write`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

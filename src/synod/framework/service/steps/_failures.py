@@ -1,7 +1,5 @@
 """Turns what ends a write early into its response."""
 
-from __future__ import annotations
-
 from asyncio import CancelledError
 from contextlib import suppress
 from typing import Final

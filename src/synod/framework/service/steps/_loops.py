@@ -7,8 +7,6 @@
 Start with `serve_write`, which chooses the loop.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, CancelledError, get_running_loop
 from collections.abc import Awaitable
 from functools import partial

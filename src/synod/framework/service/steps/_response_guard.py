@@ -6,8 +6,6 @@ response that a framework sends for synod has only the field `applied`.
 Start with `ResponseGuard.send`, then `ResponseGuard.conclude`.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from types import CoroutineType

@@ -15,8 +15,6 @@ the body and the response are separate objects, because `Run` is public, and the
 separately.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from asyncio import AbstractEventLoop

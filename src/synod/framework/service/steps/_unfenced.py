@@ -8,8 +8,6 @@ was lost, and keeps serving while the cell is unreachable. A handler that breaks
 This is not an error, because it is noticed only after the write, and some routes write nothing.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import weakref

@@ -4,8 +4,6 @@ Nothing is logged if the response is 404 or 405. If the application's routes can
 are logged.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from contextlib import nullcontext

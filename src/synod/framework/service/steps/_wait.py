@@ -1,7 +1,5 @@
 """How long a write may wait for its key, in queues of this instance and between attempts at other instances."""
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop
 
 from synod.framework.shards import EXTENSION_S, DefaultWait

@@ -1,7 +1,5 @@
 """Tasks: `_stored_function` stores the calls of `send` and `send_after`, and `_outbox` delivers them."""
 
-from __future__ import annotations
-
 from ._attempts import DeliveryAttempt
 from ._call_result import CallFailed, CallResult
 from ._limits import CallLimits

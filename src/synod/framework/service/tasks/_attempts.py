@@ -20,8 +20,6 @@ for that, or the postponed call would keep the count of an attempt that is merel
 each other's count, which changes the number of attempts but never applies a call twice. Start with `DeliveryAttempt.serve`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

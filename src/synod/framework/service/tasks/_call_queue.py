@@ -1,7 +1,5 @@
 """Decides which stored calls an instance delivers next, so that a slow function or a busy key delays only its own calls."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable

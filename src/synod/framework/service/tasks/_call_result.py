@@ -1,7 +1,5 @@
 """Turns the response to a call into the function's result, or into an exception."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Keeps failing stored calls from flooding the log, and their secrets out of it. Each record has its own error."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Final

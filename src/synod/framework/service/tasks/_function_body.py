@@ -1,7 +1,5 @@
 """Runs the application's code of a task or another function: a `def` function in a thread, and neither kind with the power to exit."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The limits of a function's stored calls, and the slots that enforce its concurrency."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The functions of a service by name, and the response to a call of one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

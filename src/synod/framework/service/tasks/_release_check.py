@@ -20,8 +20,6 @@ Not noticed: a change in code that a validator calls. A call does not say for
 which key template it was sent, so only the start that changes a template reports that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

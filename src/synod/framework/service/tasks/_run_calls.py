@@ -4,8 +4,6 @@ Calls run in rounds, in the order of an imagined time. A call that appears durin
 a function that sends itself every minute runs five times in 300 seconds.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from synod.base import SynodError, UserError

@@ -6,8 +6,6 @@ A stored call has a target and the arguments by name. The target decides which i
     pay.send("o-17", 500)    pay/o-17                 {"order_id": "o-17", "cents": 500}    the key of a keyed function
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -12,8 +12,6 @@ A stored task may also be in a random bucket. Such a task cannot be moved, becau
 key. The owner of that bucket forwards it, so it waits while the ports are closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 passes its saves through `state.saves.Saves`.
 """
 
-from __future__ import annotations
-
 from synod.framework.tables import Restart, forced_restarts
 
 from ._attempt import CURRENT_ATTEMPT, Attempt, AttemptHandler, OwnKey

@@ -1,7 +1,5 @@
 """What a response and the loop of a write ask of an attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from contextvars import ContextVar
 from typing import Final, Protocol

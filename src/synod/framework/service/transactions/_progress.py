@@ -4,8 +4,6 @@ A handler runs again only if a rollback undoes everything that its attempt has d
 been applied, after a block of `synod.fenced`, or after a write to another service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Final, Literal, NoReturn
 

@@ -4,8 +4,6 @@
 would check a read.
 """
 
-from __future__ import annotations
-
 from contextvars import copy_context
 from typing import Final
 

@@ -12,8 +12,6 @@ a state's restore from a backup             `_restore`
 the list, retry and drop of stored calls    `_call_admin`
 """
 
-from __future__ import annotations
-
 from ._admin import StateAdmin, state_names
 from ._call_admin import all_calls, drop_call, find_calls, retry_call
 from ._changes import change_keys, import_live, is_live

@@ -8,8 +8,6 @@
 Changes that exceed one commit are all checked before the first is saved. Start with `change_keys`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator, Sequence

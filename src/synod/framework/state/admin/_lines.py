@@ -7,8 +7,6 @@
 order mark, UTF-16, Windows line endings and blank lines.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

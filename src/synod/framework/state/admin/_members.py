@@ -13,8 +13,6 @@ Only a running instance converts values. Without one, a record is stored as give
 
 # ruff: noqa: ANN401 -- any JSON
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import json

@@ -1,7 +1,5 @@
 """Checks changes against the schemas that a service has published, while no instance runs that could use its models."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """A whole state as rows, for `synod state` (`_rows`), and the progress of such a command (`_progress`)."""
 
-from __future__ import annotations
-
 from ._progress import Progress
 from ._rows import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, TITLES, Kind, Row, Rows, as_text
 

@@ -1,7 +1,5 @@
 """How far a command over all keys has come. Its loops also pause here, so that its session keeps sending heartbeats."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Collection

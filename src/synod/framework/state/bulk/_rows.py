@@ -1,7 +1,5 @@
 """Keys, stored responses and calls in bulk, independent of the store: what `synod state` exports, imports and moves."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Sequence
 from typing import Final, Literal, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """The stored calls of a service in the cell: `/state/NAME/calls/XX/DUE-ID`. The directories exist from the first send on."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence

@@ -17,8 +17,6 @@ That applies to a transaction's query: reading its guards shares a request with 
 updated in large batches. A read request has no commit and gains nothing from that, so it keeps its barrier.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

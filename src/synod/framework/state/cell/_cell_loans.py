@@ -8,8 +8,6 @@ A revocation voids all loans under its fence, whose transactions then restart. W
 version. A kept run is canceled by a new version of its entry, but that run is the revoked loan itself.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What the commits in the cell know of their own process. `state.location` provides it."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple, Protocol
 
 from synod.framework.state.commit import Fence, Narrowing

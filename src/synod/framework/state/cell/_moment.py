@@ -4,8 +4,6 @@ One `multiRead` is such a moment, but it and its response must fit into a frame.
 A znode that is the same both times had that value in between. The others, and the absent ones, are read in one request in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

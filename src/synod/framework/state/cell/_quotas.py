@@ -8,8 +8,6 @@ docs/reference/performance.md has the memory that a key takes. Apache ZooKeeper 
 `zookeeper.enforceQuota=true`. Without it, a service can fill ZooKeeper's memory, and only the warning at 80% remains.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ of requests with an idempotency key. So each process deletes the responses that 
 to live is longer, and only cleans up after a process that has stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict, deque

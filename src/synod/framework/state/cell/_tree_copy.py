@@ -5,8 +5,6 @@ event before any response that could show its change. So if a round of reads end
 tree at the end of that round. A transaction is one change of the tree, so the copy has all of it or nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -4,8 +4,6 @@ The cell has watches. PostgreSQL is polled: `NOTIFY` serializes commits, does no
 sent by an expiry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """Lets many feeds pay for one search."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Awaitable, Callable

@@ -21,8 +21,6 @@ values are then gone before they can be read, and the round gives up.
 A transaction's queries do not wait for a whole view, because its commit validates them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

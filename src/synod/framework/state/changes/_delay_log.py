@@ -1,7 +1,5 @@
 """Logs an outage once, however many feeds it delays."""
 
-from __future__ import annotations
-
 import logging
 
 _log = logging.getLogger("synod.state")

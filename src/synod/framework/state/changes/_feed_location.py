@@ -4,8 +4,6 @@ A move or a restore deletes every key, which must not empty the consumer's copy.
 is still here after the read, and no such command has started since the check before the read.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from synod.base import UserError

@@ -1,7 +1,5 @@
 """When a feed reads: in rounds, which a write, a barrier or a timer starts, and which are repeated after an outage."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable

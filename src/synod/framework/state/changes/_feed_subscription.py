@@ -1,7 +1,5 @@
 """Runs a `Feed` in a task, one batch at a time, so that a consumer whose step is cancelled loses nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

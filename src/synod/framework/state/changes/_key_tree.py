@@ -9,8 +9,6 @@
 No call here waits for a consumer, so a consumer that pauses delays no other feed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """The signals of `_change_signals` for a state in PostgreSQL, which is polled."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

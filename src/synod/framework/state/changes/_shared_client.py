@@ -3,8 +3,6 @@
 The client connects for the first feed, and closes with the last one, which ends its recursive watch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

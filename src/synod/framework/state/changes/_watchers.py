@@ -14,8 +14,6 @@ writes. A write that waits for its own key only gets a warning, because the watc
 write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

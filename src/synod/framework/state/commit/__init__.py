@@ -10,8 +10,6 @@ the save of a write that holds its key         `_entry`
 stored calls, and why each is applied once     `_calls`
 """
 
-from __future__ import annotations
-
 from ._calls import CALL_BYTES_MAX, CALLS_MAX, NEVER_MS, CallSender, CallTable, Delivery, read_functions
 from ._committer import COMMIT_BYTES_MAX, Collision, Commit, Committer, TableContended
 from ._entry import StoredEntry

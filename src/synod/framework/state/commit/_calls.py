@@ -17,8 +17,6 @@ If the reply to a save that only sends calls is lost, the calls are stored at mo
 store cannot tell whether they were stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, Protocol
 

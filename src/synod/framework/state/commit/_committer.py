@@ -28,8 +28,6 @@ An expiry advances no guard, so a query of records with lifetimes is always repe
 One group is in flight at a time, and the next one collects meanwhile. Start with `Committer.submit`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

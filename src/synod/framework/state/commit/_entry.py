@@ -9,8 +9,6 @@ A write that has lost its fence gets 503, while a request that only outlives the
 usual. If the outcome of a save cannot be found out, the caller gets 502.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from typing import Final

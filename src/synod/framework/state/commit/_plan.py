@@ -4,8 +4,6 @@ A *guard* is a counter that writes advance. The guard of a key's table depends o
 needs no declaration to find it.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import zlib

@@ -4,8 +4,6 @@ A query leaves a `Proof`, which only its store and its engine understand. `Query
 prove a result by guards, with the functions at the end of this module.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass

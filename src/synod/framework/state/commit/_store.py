@@ -1,7 +1,5 @@
 """The interface between a request's state and the place where it is kept. A store deals only in encoded bytes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol

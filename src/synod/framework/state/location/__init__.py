@@ -10,8 +10,6 @@ which keys a service had at its latest start  `_shapes`
 the schemas of its tables and views           `_schemas`
 """
 
-from __future__ import annotations
-
 from synod.formats.state import pattern_of
 
 from ._located_store import LocatedStore

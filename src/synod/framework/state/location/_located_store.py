@@ -1,7 +1,5 @@
 """A store as one process uses it: the process joins the state in each session, and checks its location. See `_locator`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

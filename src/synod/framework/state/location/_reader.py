@@ -6,8 +6,6 @@ With state in the cell, a check remains valid until a watch reports a command or
 happen before the response to any read that the command has affected, so such a read is repeated after a new check.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TypeVar
 

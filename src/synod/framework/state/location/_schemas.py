@@ -1,7 +1,5 @@
 """Reads and writes the schemas that a service has published, and checks records by them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from synod.base import NoNode, UserError

@@ -11,8 +11,6 @@ the fast path for pydantic models         `_native_view`
 warnings about a class                    `_warnings`
 """
 
-from __future__ import annotations
-
 from ._assignments import listen_to_assignments, watch_assignments
 from ._defaults import could_be, fields_of, missing_fields, possible_renames, shown_defaults
 from ._encoding import EMPTY, STATE_BYTES_MAX, check_size, decode, encode, encode_and_copy, to_text

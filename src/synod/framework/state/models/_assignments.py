@@ -4,8 +4,6 @@ No comparison can find such an assignment, so the class of a watched object gets
 subclass or a proxy would change the object's type and equality.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Collection, Iterable
 from typing import Any, Final, Protocol

@@ -10,8 +10,6 @@
 If the stored object has an undeclared field of the same type instead, the field may have been renamed.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Iterator

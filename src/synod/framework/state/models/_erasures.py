@@ -17,8 +17,6 @@ plan, and assigning it again must not overwrite that value.
     raw            the part of the stored state from which that object was loaded
 """
 
-from __future__ import annotations
-
 import copy
 import weakref
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ There are then no unknown fields or defaults to keep, and nothing to merge, so t
 as a request needs more, the same object continues in a `ModelView`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from synod.framework.conversion import NativeCodec, native_codec

@@ -12,8 +12,6 @@ A field is stored under its validation alias, unless the state already has it un
 later, `extra="forbid"` does not apply to stored fields.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import json

@@ -12,8 +12,6 @@ item loses them, with a warning.
 
 # ruff: noqa: ANN401 -- any JSON
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -16,8 +16,6 @@ else than the program has left in it is stored as the model writes it.
 
 # ruff: noqa: ANN401 -- any JSON
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from synod.framework.conversion import DumpedModel, Mismatch, dump, load

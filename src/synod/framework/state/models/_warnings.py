@@ -1,7 +1,5 @@
 """Logs a warning about a class once in each process."""
 
-from __future__ import annotations
-
 import functools
 import logging
 

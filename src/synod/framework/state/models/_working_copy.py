@@ -1,7 +1,5 @@
 """One request's copy of a stored JSON object, which its code reads and changes as a dict, as models, or as both."""
 
-from __future__ import annotations
-
 from typing import Any, TypeVar, cast
 
 from ._encoding import decode, encode_and_copy, to_text

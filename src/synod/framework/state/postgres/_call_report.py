@@ -4,8 +4,6 @@ The report is persistent, because calls matter most when no instance is left to 
 instance writes the report if nobody else has done so since its last check, and once more when it stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -11,8 +11,6 @@ Nothing waits for a batch to fill, and no read joins a statement that was sent. 
 If a whole table is locked, a read can therefore wait for its time limit twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """The stored calls of a service in PostgreSQL: the table `synod_state_calls`, which an existing database may lack."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ A statement takes whichever comes first, a connection that another statement has
 one at a time, so a short burst opens few. If no more can be opened, statements share those that are open.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable

@@ -7,8 +7,6 @@ A server that has not reached the transaction id of an acknowledged commit has l
 clients use up the ids before the next check. None of the checks needs `pg_monitor`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

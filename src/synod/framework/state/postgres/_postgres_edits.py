@@ -10,8 +10,6 @@ or after such a command. So each write of the command has the conditions of a co
     advances the guards                                 a transaction that ran its query earlier repeats that query
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from synod.base import BadVersion, NotApplied

@@ -7,8 +7,6 @@ An advisory lock could not replace the rows, because it cannot be compared with 
 open transaction around it, in which a paused process blocks others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

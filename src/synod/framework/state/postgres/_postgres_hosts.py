@@ -11,8 +11,6 @@ detected on the old primary: each other host is asked, on a connection of its ow
     belongs to another cluster                the first writable host of the URL, as with libpq
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

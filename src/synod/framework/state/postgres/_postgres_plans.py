@@ -10,8 +10,6 @@ The settings belong to the connection. Planning each run would cost more than th
 settings needs a privilege.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 PLANNER_SETTINGS: Final = {"enable_seqscan": "off", "jit": "off"}

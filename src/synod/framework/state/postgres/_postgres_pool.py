@@ -8,8 +8,6 @@ If the database is down, or a connection to the primary or a statement takes mor
 and nothing was saved. If a connection breaks during a save that cannot be verified afterward, the caller gets 502.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

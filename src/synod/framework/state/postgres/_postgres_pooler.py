@@ -14,8 +14,6 @@ mode, each busy instance occupies up to 10 of the pooler's server connections, a
 The cure is transaction mode, a larger pool, or a lower `connection_limit` in the URL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

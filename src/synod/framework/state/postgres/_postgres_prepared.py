@@ -10,8 +10,6 @@ module, and passes the query itself.
 PostgreSQL plans a prepared query again by itself after ANALYZE, a new index, or another change of the schema.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import OrderedDict
 from typing import Any, Final

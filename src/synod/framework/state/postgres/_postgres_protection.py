@@ -1,7 +1,5 @@
 """Makes PostgreSQL refuse to drop the tables of state, also tables that exist already."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

@@ -14,8 +14,6 @@ guarded. Only that verdict makes a query slow. The time that this process measur
 load it would make all queries guarded, when that hurts most. It only spares the next queries of the same form another attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

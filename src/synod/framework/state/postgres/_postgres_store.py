@@ -1,7 +1,5 @@
 """State in PostgreSQL: its reads and its upkeep. `_postgres_commits` saves it. Reads go to the primary, so they see every commit."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

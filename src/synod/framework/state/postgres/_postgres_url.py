@@ -18,8 +18,6 @@ file is not checked for refused parameters.
 A `+` in a parameter is a space, as for SQLAlchemy and JDBC. libpq keeps the plus sign, so a password is tried both ways.
 """
 
-from __future__ import annotations
-
 import configparser
 import os
 import re

@@ -12,8 +12,6 @@ Two concurrent builds on one table can deadlock, so an advisory lock admits one 
 statements need a session of their own, which a pooler does not provide. There, the statements are only logged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Mapping

@@ -6,8 +6,6 @@ have none. For a field that has one, queries go without the previous indexes (`V
 A process knows at once of the records that its transactions save. It knows of others after its next pass over the records.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

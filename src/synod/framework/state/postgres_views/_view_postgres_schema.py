@@ -21,8 +21,6 @@ until the new ones are complete, except for fields with values that those would 
 needs no index. A script always uses the current columns, because it may be slow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

@@ -2,8 +2,6 @@
 
 # ruff: noqa: S608 -- the text of a statement comes only from the declaration, and all values are bound
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Any, Final

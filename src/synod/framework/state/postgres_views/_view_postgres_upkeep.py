@@ -13,8 +13,6 @@ records before any instance knows their table, and each of its queries would the
 Whatever is wrong here, a process starts and saves state: without indexes, queries are slow, and without functions, they fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 `Column.of` defines each column. A shortcut returns the same result, or None to leave the value to `Column.of`.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import re

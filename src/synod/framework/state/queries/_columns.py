@@ -8,8 +8,6 @@ then a hash. That decides equality. It also decides the order, except within a *
 There, queries compare the `exact_value`, which no index has.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import enum

@@ -1,7 +1,5 @@
 """The SQL of a selection's conditions, cursor and order. Each function binds its values in the query that it is given."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from itertools import groupby
 from typing import Final

@@ -22,8 +22,6 @@ each other's pages during an upgrade.
 A cursor comes back in a request, so it may contain anything. `position_of` checks each value before a database gets it.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

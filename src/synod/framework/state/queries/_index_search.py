@@ -17,8 +17,6 @@ Start with `complete_searches`.
 
 # ruff: noqa: S608 -- the text of a statement comes only from the declaration, and all values are bound
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Lets the tasks of an event loop share the tables of the copy. Short work runs on the loop, and long work in a thread."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

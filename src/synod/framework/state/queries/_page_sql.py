@@ -18,8 +18,6 @@ Start with `records`. `short_walk` is a trial, with which `_planner` finds out w
 
 # ruff: noqa: S608 -- the text of a statement comes only from the declaration, and all values are bound
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

@@ -9,8 +9,6 @@ also test a sample of the table. If all other paths are *broad*, even a walk thr
 of theirs, and the rounds end.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final

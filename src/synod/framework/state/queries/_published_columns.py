@@ -1,7 +1,5 @@
 """The columns of a table as its published schema implies them, for programs that do not import the application."""
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 import operator

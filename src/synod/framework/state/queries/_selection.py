@@ -1,7 +1,5 @@
 """A validated query of a table, and its meaning in Python. `_selection_sql` must give it the same meaning."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import operator

@@ -3,8 +3,6 @@
 A selection is *simple* if it has only equalities, no cursor, and no choice of paths. Its statement does not depend on its values.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Names the index that a slow query of a table lacks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

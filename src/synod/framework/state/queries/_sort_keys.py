@@ -25,8 +25,6 @@ Each key is computed twice in this module, in Python (`SORT_KEYS`) and in Postgr
 Stored indexes contain the keys, so a released SQL function never changes. See `postgres_views._view_postgres_sql` for the rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

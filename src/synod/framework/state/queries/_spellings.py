@@ -16,8 +16,6 @@ Imports and writes through the dict store such spellings. Any other text stays a
 agree. Indexes depend on the results of `SPELLING_FUNCTIONS`, which therefore follow the rules in `postgres_views._view_postgres_sql`.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import re

@@ -6,8 +6,6 @@ repeats the query gets the same total. A stored value that is no number is `NOT_
 So is a field that a record lacks, unless it has a constant default: only the model could tell its value.
 """
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Iterable
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """What the engines of views know of a table. Every field is a column, and the ID fields come from the key."""
 
-from __future__ import annotations
-
 import datetime as dt
 import re
 from collections.abc import Callable, Hashable, Mapping, Sequence

@@ -3,8 +3,6 @@
 An instance has the columns of its model. Without an instance, `_published_columns` derives them from the published schema.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Hashable, Iterable, Mapping
 

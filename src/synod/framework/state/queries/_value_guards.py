@@ -5,8 +5,6 @@ state and for the new one. So a record can match `book="emma"` before or after a
 this value. A query whose equality filters fix no prefix depends on the guard of all narrow writes to its table.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """What one request saves (`_saves`), and `synod.state()` (`_key_state`). A service's routes and a system's nodes use both."""
 
-from __future__ import annotations
-
 from ._copies import Copy
 from ._key_state import KeyState, renew_state, saves_of, set_state, state, state_of_write
 from ._saves import CURRENT_SAVES, Destination, Saves, saves_of_write, send_call, without_saves

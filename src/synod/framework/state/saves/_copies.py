@@ -13,8 +13,6 @@ A number or a list that the copy lacks counts as empty if the write's own state 
 A change that succeeds may still be a mistake, so it is logged once for each class.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import json

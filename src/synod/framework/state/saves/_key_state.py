@@ -1,7 +1,5 @@
 """The state of one key during one request, and `synod.state()`, which returns it to the handler."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar, overload
 

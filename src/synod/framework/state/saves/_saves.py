@@ -4,8 +4,6 @@ A request usually saves once, when its response begins. A stream saves again at 
 calls here are those that no open `tables.Transaction` takes: those of a task, of a stream, and of a write to a key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Sequence

@@ -6,8 +6,6 @@
 Start with `Contention`, which lasts for all attempts of one transaction.
 """
 
-from __future__ import annotations
-
 from ._contention import Contention, Popularity
 from ._turns import Turns
 

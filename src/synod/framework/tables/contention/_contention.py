@@ -11,8 +11,6 @@ has locks in Django's database                        waits briefly at most: a t
 has lost too often, or is too slow for a turn         fails, and names the key
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Collection, Hashable, Mapping, Sequence

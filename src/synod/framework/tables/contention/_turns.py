@@ -15,8 +15,6 @@ A claim has all its items from the start, and the holder of a ticket waits only 
 Start with `Turns.take`, then `Turns.advance`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import contextlib

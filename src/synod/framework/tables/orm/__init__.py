@@ -9,8 +9,6 @@
 Start with `HeldSql`. `service.adapters` has the patches that call it. This package does not import Django.
 """
 
-from __future__ import annotations
-
 from ._held_sql import CURRENT_SQL, HeldSql, Hook
 from ._held_transaction import HeldTransaction, Twin
 from ._instances import Instances

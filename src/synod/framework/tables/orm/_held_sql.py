@@ -29,8 +29,6 @@ everything is committed, Django works as it does without synod, and the attempt 
 
 # ruff: noqa: ANN401 -- objects of Django
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -7,8 +7,6 @@ connection, knows the true state, and may be used in any thread.
 
 # ruff: noqa: ANN401 -- objects of Django
 
-from __future__ import annotations
-
 import copy
 import threading
 from collections import deque

@@ -10,8 +10,6 @@ The second attempt would start with the reduced balance, and charge the account 
 instance before an attempt, and restores the snapshots after a lost one.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Iterable
 from typing import Any

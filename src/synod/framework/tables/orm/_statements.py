@@ -2,8 +2,6 @@
 
 # ruff: noqa: ANN401 -- objects of Django
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sys

@@ -10,8 +10,6 @@
 Start with `Snapshot`.
 """
 
-from __future__ import annotations
-
 from ._arguments import Arguments
 from ._snapshot import Change, Snapshot
 

@@ -23,8 +23,6 @@ gets a copy of the object as it was at the call.
                                                                 have a change of an attempt that was not saved
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -10,8 +10,6 @@
 Records are left to `GivenRecords`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections import defaultdict

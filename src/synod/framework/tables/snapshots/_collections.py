@@ -23,8 +23,6 @@ is a conflict like one over a record:
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import types
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Mapping

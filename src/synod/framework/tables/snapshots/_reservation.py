@@ -6,8 +6,6 @@ the same part in between would go unnoticed. So each call *reserves* its parts f
 The calls may run in different threads and event loops. So the state is global, and a call waits for a thread-safe future.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Hashable

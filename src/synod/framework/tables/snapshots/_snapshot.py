@@ -9,8 +9,6 @@ Each joined function takes a snapshot. It reads all objects of one class and dep
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import enum

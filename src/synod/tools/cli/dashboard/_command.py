@@ -1,7 +1,5 @@
 """`synod dashboard`: serve a cell's dashboard on loopback with the user's credentials, and open it in a browser."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

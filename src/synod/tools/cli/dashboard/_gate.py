@@ -10,8 +10,6 @@ The checks of `Host`, `Origin` and `Sec-Fetch-Site` reject DNS rebinding and the
 replace them, because all ports of a host are one site.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ The replica decides what these credentials may see and do. The proxy stays with 
 graphs and log lines differ between replicas.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -1,7 +1,5 @@
 """Reads the znodes of jobs through a client. `synod.formats.jobs.job_status` interprets them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, NamedTuple
 

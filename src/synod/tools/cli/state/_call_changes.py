@@ -4,8 +4,6 @@ The calls are chosen first, and nothing changes unless every ID and function has
 so a call that is sent while the operator reads the question is left alone. Each call is changed by its own transaction.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """`synod state NAME --calls`. It hides secret arguments, also in a call's key and error."""
 
-from __future__ import annotations
-
 import bisect
 from typing import Any, Final
 

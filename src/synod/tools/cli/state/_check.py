@@ -1,7 +1,5 @@
 """`synod state NAME --check` and `--accept-release`: whether the stored records fit the models of tables and views."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import UserError, printable, shortened

@@ -22,8 +22,6 @@ of JSON is JSON, which a query cannot compare (`_plan`). So objects with differe
 that selects one of their members by name.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import re
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Tells an operator when a key expires."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, cast
 

@@ -1,7 +1,5 @@
 """`synod state --export`: print the keys and calls of one moment, from a snapshot or else straight from their store."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """`synod state NAME --import`."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from typing import Final

@@ -7,8 +7,6 @@ warning. If only the application knows a missing value, its column is one of `un
 
 # ruff: noqa: ANN401 -- JSON
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import re

@@ -1,7 +1,5 @@
 """The times that `--at` accepts: a time before now, such as `2h ago`, or whatever `parse_time` reads."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime, timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """`synod state NAME` with `--move-to`, `--delete` or `--forget-database`: what needs all instances to be stopped."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from synod.base import SynodError, UserError, counted

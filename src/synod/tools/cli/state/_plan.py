@@ -24,8 +24,6 @@ The `children` of an expression are its operands. A `BOUND_REF` is a column. `qu
 
 # ruff: noqa: ANN401 -- JSON
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterator

@@ -11,8 +11,6 @@ The rows are copied to a temporary file before any is used. So they need no memo
 open. A transaction over several keys is one write in each store, so a moment has all of it or nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sqlite3

@@ -4,8 +4,6 @@ A machine is an instance and the replica that it prefers. `python -m framework.s
 slowest write and transfer. CPU time is free here, so real times are a little longer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """The retries that synod makes by itself are harmless, although an owner stops for good in the middle of a write."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -30,8 +30,6 @@ reads. The other instances take over the key and change it, and the former owner
 `cd tests; python -m framework.service.keys.saving.simulated_world 0 500` runs seeds by hand and prints those that fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -14,8 +14,6 @@ precedes a status of 400 or above is no step, so no order explains a state that 
 Start with `violation_in`. The search is that of `synod.sim.linearizable`, for a register whose values can repeat.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Services with state in the simulator: see `simulated_world`, and `state_history` for what is checked."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

@@ -17,8 +17,6 @@
 `cd tests; python -m framework.service.keys.state.simulated_hot_key 0 500` runs seeds by hand and prints those that fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

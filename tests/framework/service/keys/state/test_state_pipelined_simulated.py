@@ -1,7 +1,5 @@
 """Pipelined writes in the simulator: see `simulated_hot_key`, and `state_history` for what is checked."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -20,8 +20,6 @@ An account whose balance reaches 0 is deleted.
 `transaction_scenarios` has the callers and the faults, and `transaction_history` checks the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Transactions in the simulator: see `simulated_transactions`, `transaction_scenarios` and `transaction_history`."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from functools import partial

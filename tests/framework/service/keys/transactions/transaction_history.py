@@ -14,8 +14,6 @@ Requests and attempts are those of `state_history`. Each call of the handler, al
 Of the transactions of one request, at most one writes. Start with `violation_in`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

@@ -9,8 +9,6 @@ A script only arranges a race. Whether the result is correct is left to the chec
 `cd tests; python -m framework.service.keys.transactions.transaction_scenarios 0 300` runs seeds by hand and prints those that fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import string

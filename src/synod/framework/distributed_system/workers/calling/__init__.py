@@ -14,8 +14,6 @@ A request passes these modules in this order:
     `_claim`         the caller's end of one exchange
 """
 
-from __future__ import annotations
-
 from ._call import Call, prepare_call
 from ._known_worker import KnownWorker
 from ._pools import Pools

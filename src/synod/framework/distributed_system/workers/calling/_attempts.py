@@ -19,8 +19,6 @@ all attempts together.
 Start with `Attempts.run`. Each of the methods after it is one level deeper: the key's line, all attempts, and one attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """Checks and encodes one request for a handler. This runs in the caller's own thread or task, which knows the caller's locks."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple

@@ -17,8 +17,6 @@ After a complete exchange, the connection is reused for another claim. Closing a
 the worker learns that the exchange is canceled.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 

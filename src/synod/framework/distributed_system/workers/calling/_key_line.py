@@ -13,8 +13,6 @@ further write to the key. So a line has a *busy clock*, which runs only while on
 A waiting write gives up when the busy clock has advanced by its `lock_timeout`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import weakref

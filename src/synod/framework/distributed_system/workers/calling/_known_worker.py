@@ -1,7 +1,5 @@
 """What a caller knows of one worker, and its connections to that worker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Final

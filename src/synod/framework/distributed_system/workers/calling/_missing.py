@@ -3,8 +3,6 @@
 Only a caller can tell an outage from a batch that has finished, and only a caller knows which operations are needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, NamedTuple
 

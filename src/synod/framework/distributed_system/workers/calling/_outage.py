@@ -9,8 +9,6 @@ batch would wait for the whole limit, and the batch could take hours to fail.
 A call's own `timeout` can raise that limit, as for workers that load a model first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -13,8 +13,6 @@ A request that a handler sends is *nested*. All slots may belong to handlers tha
 also borrow the slot of a handler that waits for it, if that slot is one of those that the request could get anyway.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

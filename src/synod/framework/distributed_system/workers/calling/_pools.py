@@ -4,8 +4,6 @@ A worker with a single function is in all pools. The default pool has no other w
 pool: its requests wait as long as they would for a first worker, and move when a worker announces the operation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial

@@ -1,7 +1,5 @@
 """Tells the operator about running workers that this caller cannot reach, as behind a firewall, and about missing ones."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -15,8 +15,6 @@ for permission before its first save (see `SavePermit`). A handler can be a call
 handler on to its own caller, before it responds.
 """
 
-from __future__ import annotations
-
 from synod.base import NotApplied, OutcomeUnknown
 from synod.framework.balance import Outcome
 from synod.framework.distributed_system.nodes import LockLost, NodeLost

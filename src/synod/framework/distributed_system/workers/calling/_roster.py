@@ -9,8 +9,6 @@ A worker is identified in two ways:
 - Its *name* is the name of its entry in the registry. That is the escaped label plus a suffix, which changes when the process restarts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """The entry to the caller's side: one `Sender` for each system, which gives each request its own `Attempts`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

@@ -19,8 +19,6 @@ fades slowly, to protect the backlog. Otherwise it fades within seconds, unless 
 A worker counts its run of failures itself, over all callers. So each further caller needs only one failure to learn about the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable
 from dataclasses import dataclass
 from typing import Final

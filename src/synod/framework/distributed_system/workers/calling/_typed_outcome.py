@@ -1,7 +1,5 @@
 """Gives a result the type that `returns=` names. This runs in the caller's own thread or task, as its validators expect."""
 
-from __future__ import annotations
-
 from synod.framework.conversion import Mismatch
 from synod.framework.distributed_system.nodes import HandlerFailed
 from synod.framework.distributed_system.requests import RequestOutcome, value_of

@@ -12,8 +12,6 @@ Start with the first two:
     `_invocation`  a running handler, which is also the caller of its nested requests
 """
 
-from __future__ import annotations
-
 from ._channel import LARGE_BYTES, PAYLOAD_BYTES_MAX, Channel, Closed, Frame, Silent
 from ._decisions import GRACE_S, STEPS, Action, Event, Phase, is_last_resort, keep_slot_s, slot_wait_s
 from ._frames import (

@@ -14,8 +14,6 @@ A channel has no timer of its own. Its owner calls `tick` regularly, and the cha
 a pause of this process does not look like silence of the peer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import struct

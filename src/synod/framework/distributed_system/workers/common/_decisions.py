@@ -19,8 +19,6 @@ A large result keeps its slot until it has been sent, so that the slots limit th
 caller's part of the rules.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, auto
 from typing import Final
 

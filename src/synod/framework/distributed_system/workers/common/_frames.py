@@ -32,8 +32,6 @@ After VALUE, silence means nothing, because a healthy handler can keep its whole
 the connection breaks, or until the worker's session ends.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Callable, Sequence

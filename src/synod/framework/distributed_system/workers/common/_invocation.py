@@ -5,8 +5,6 @@ thread or task. The caller's own locks become further blocks. They fence the han
 request which keys it must not wait for.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -9,8 +9,6 @@ A request without a timeout keeps its turn, unless other callers have just given
 If the request proves that guess wrong by staying, it is served next.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict, deque

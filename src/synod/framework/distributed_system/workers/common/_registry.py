@@ -12,8 +12,6 @@ The registry lies below the znode of the namespace's values, and has that znode'
 values may be workers. A caller shows that it has this right too, with `Registry.prove_write_access`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from synod.base import NoAuth, NoNode, SynodError

@@ -11,8 +11,6 @@ type gets that type, also from plain data, or an error. `conversion._message` ha
 
 # ruff: noqa: ANN401 -- a value can have any type
 
-from __future__ import annotations
-
 import functools
 import inspect
 import re

@@ -12,8 +12,6 @@ Bytes and long strings travel as *attachments* behind the JSON, where they need 
 A value cannot contain those two constants itself, because they are not JSON. So no user's data can be mistaken for a placeholder.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import json

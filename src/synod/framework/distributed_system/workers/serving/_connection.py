@@ -3,8 +3,6 @@
 DECLINED promises that the handler did not start. So if anything interrupts an exchange after the start, the connection is closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 `common._frames` describes the frames. `common._decisions` says what each event leads to, and this module only carries that out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

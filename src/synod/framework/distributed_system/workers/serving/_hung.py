@@ -7,8 +7,6 @@ and reports a read that takes much longer, or whose caller has given up. Reads t
 they share a message, and an operation gets such a message only once in a while.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import defaultdict

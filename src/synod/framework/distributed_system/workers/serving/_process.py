@@ -1,7 +1,5 @@
 """Starts, drains and stops the workers of this process: one, or one for each node that runs inside the process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

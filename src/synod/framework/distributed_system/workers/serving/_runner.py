@@ -1,7 +1,5 @@
 """Calls the user's function in a thread or a task, and turns its result or its exception into a frame."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

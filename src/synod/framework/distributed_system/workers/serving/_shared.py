@@ -1,7 +1,5 @@
 """What the connections of one worker share, and the reasons for which that worker declines a request."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable, Iterator

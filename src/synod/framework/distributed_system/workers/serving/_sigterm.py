@@ -5,8 +5,6 @@ function during a native call, so it gets the default action back. The signal st
 discards the signals that a child receives right after the fork.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -3,8 +3,6 @@
 `formats.state._operation_counts` describes the counts. Every request pays for `Statistics.count`, so it does little.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from collections.abc import Sequence

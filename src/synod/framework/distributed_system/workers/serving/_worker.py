@@ -8,8 +8,6 @@
 Each connection of a caller gets a `Connection`, which serves its requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

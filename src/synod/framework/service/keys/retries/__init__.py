@@ -1,7 +1,5 @@
 """Recognizes the retry of a call, and finds what its first attempt returned. Start with `_call_ids`."""
 
-from __future__ import annotations
-
 from ._automatic_keys import AutomaticKeys
 from ._call_ids import CHANGED, CallIds, current_calls
 from ._call_record import KeyedRecord

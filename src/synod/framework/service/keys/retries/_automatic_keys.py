@@ -8,8 +8,6 @@ instance counts the responses that pass through it, and gives out no keys while 
 new process starts at zero, so the records of stopped processes count in addition until they expire.
 """
 
-from __future__ import annotations
-
 import heapq
 import logging
 import math

@@ -10,8 +10,6 @@ Arguments and credentials are not part of the idempotency key, because a timesta
 call again. Start with `CallIds.take`. `_stored_result` is the owner's side.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

@@ -1,7 +1,5 @@
 """The stored result of a keyed function's call: whether it answers a retry, and what is stored before it."""
 
-from __future__ import annotations
-
 from synod.framework.http.asgi import Send
 from synod.framework.runs import Run
 from synod.framework.service.keys.state import Stage

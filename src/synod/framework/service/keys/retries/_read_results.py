@@ -12,8 +12,6 @@ A retry still reads again in two races: if the owner fails between a function's 
 the retry's call waits in a pipeline behind the first attempt's change, because a pipeline looks up records in advance.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Sequence

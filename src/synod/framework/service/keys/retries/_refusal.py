@@ -4,8 +4,6 @@ A refused call raises `OutcomeUnknown` in the handler, and every framework turns
 replaces. A handler that catches the error and chooses another status keeps its response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -14,8 +14,6 @@ A stored result is misleading if the request went on to undo that call, as with 
 the request's later results for the same key. They were saved atomically with their changes, so this also works after a crash.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

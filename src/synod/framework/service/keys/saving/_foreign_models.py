@@ -9,8 +9,6 @@ read the state as that class, and if there is this evidence:
     the key has neither              the route has an ID of its own, and the object overwrites a field, and adds or lacks one
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from synod.base import UserError

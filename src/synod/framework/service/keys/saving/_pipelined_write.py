@@ -8,8 +8,6 @@
 Application code for one key never overlaps. Start with `PipelinedWrite.defer`, then `PipelinedWrite.finish`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Tells a service without `pipelined=True`, once, that the queue of a key is limited by commits and not by its handler."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from typing import Final

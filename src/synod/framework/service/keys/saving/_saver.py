@@ -3,8 +3,6 @@
 Start with `KeyedSaver.write`. The rest is as for tables: see `framework.service.saving`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial

@@ -6,8 +6,6 @@ write fails, those that started from its state fail too, and the next write load
 submits a commit that only checks. Start with `Pipelines.load`, then `Pipeline.add`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

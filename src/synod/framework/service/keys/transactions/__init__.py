@@ -19,8 +19,6 @@ With `atomic=True`, a write without a key is a transaction too. Otherwise, the k
 commit separately, and a failed transfer could keep its debit.
 """
 
-from __future__ import annotations
-
 from ._attempt import KeyedAttempt, current_savepoint
 from ._borrowing import Borrower
 from ._held_keys import HeldKeys

@@ -4,8 +4,6 @@ An attempt stands between the request's `Saves` and the store, as their `Destina
 `KeyedAttempt.borrow`, then `KeyedAttempt.save`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import threading

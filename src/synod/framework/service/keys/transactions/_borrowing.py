@@ -1,7 +1,5 @@
 """Asks the owner of a key for a loan, which is a write of its own. `_lending` is the owner's side."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

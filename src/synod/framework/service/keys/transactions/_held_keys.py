@@ -11,8 +11,6 @@ If an owner is lost before it lends a key, its successor is asked without a rest
 that key.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from synod.base import NotApplied

@@ -9,8 +9,6 @@ disconnects, saying "settled"   passes the key on: no commit with this loan is i
 anything else                   revokes the loan in the store, and only then passes the key on
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Runs a keyed function inside its caller's transaction. Its changes stay in memory, and are discarded if it raises."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
