@@ -7,7 +7,7 @@ import json
 import shutil
 import sys
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ._bench import COMPILED, ETCD, OURS, QUICK, SMOKE, SYNOD, ZOOKEEPER, Bench, Effort, python_of
 from ._growth import Sizes, growth
@@ -28,8 +28,6 @@ SMOKE_SIZES: Final = Sizes(
     memory_s=1.0,
     expiry_s=5.0,
 )
-
-Settings = TypeVar("Settings", Effort, Sizes)
 
 
 def main() -> int:
@@ -100,7 +98,7 @@ def measure_growth(names: list[str], options: argparse.Namespace) -> dict[str, A
     return document | {"service": {"system": name, "parts": found}}
 
 
-def adjusted(settings: Settings, changes: str) -> Settings:
+def adjusted[Settings: (Effort, Sizes)](settings: Settings, changes: str) -> Settings:
     """Return the settings with some numbers replaced: `name=number,name=number`."""
     pairs = [change.partition("=") for change in changes.split(",") if change]
     kinds = {field.name: type(getattr(settings, field.name)) for field in dataclasses.fields(settings)}

@@ -4,15 +4,13 @@ import asyncio
 import inspect
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 PATIENCE_S = 60.0
 """Longest wait for anything; a test that waits so long has failed."""
 
 
-def wait_for(condition: Callable[[], T], what: str = "", patience_s: float = PATIENCE_S) -> T:
+def wait_for[T](condition: Callable[[], T], what: str = "", patience_s: float = PATIENCE_S) -> T:
     """Block until `condition` returns a true value, and return that value.
 
     Raises:

@@ -2,9 +2,7 @@
 
 import random
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple, TypeVar
-
-Turn = TypeVar("Turn")
+from typing import NamedTuple
 
 
 class Effort(NamedTuple):
@@ -25,7 +23,7 @@ class Result(NamedTuple):
     failed_writes: int = 0
 
 
-def take_turns(cases: Mapping[str, Callable[[], Turn]], turns: int) -> dict[str, list[Turn]]:
+def take_turns[Turn](cases: Mapping[str, Callable[[], Turn]], turns: int) -> dict[str, list[Turn]]:
     """Run each case once per round. The order changes, so that background work does not always disturb the same case."""
     results: dict[str, list[Turn]] = {title: [] for title in cases}
     for turn in range(turns):

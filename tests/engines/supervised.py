@@ -8,9 +8,7 @@ import urllib.request
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final, Self
 
 PATIENCE_S: Final = 180.0
 """Longest wait for anything. A Java program on a busy machine is slow."""
@@ -68,7 +66,7 @@ class Supervisor:
         service.tend()
         return service
 
-    def wait(self, look: Callable[[], T | None], what: str, patience_s: float = PATIENCE_S) -> T:
+    def wait[T](self, look: Callable[[], T | None], what: str, patience_s: float = PATIENCE_S) -> T:
         """Look until there is a result, and restart what has ended.
 
         Raises:

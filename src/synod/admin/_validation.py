@@ -5,14 +5,12 @@ longer to import than most commands take to run.
 """
 
 from types import UnionType
-from typing import Any, NotRequired, TypeVar, Union, cast, get_args, get_origin, is_typeddict
+from typing import Any, NotRequired, Union, cast, get_args, get_origin, is_typeddict
 
 from synod.base import printable
 from synod.runtime.version import OLDEST_SUPPORTED, is_too_old
 
 from ._status import ReplicaStatus
-
-T = TypeVar("T")
 
 
 class ReplicaTooOld(ValueError):
@@ -35,7 +33,7 @@ def validated_status(document: dict[str, Any]) -> ReplicaStatus:
     return validated(ReplicaStatus, document)
 
 
-def validated(model: type[T], document: object) -> T:
+def validated[T](model: type[T], document: object) -> T:
     """Return parsed JSON as a document of this model.
 
     Raises:

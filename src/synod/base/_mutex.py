@@ -1,9 +1,7 @@
 """Holds a mutex safely in a program whose signal handlers may raise exceptions."""
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Protocol
 
 
 class Mutex(Protocol):
@@ -13,7 +11,7 @@ class Mutex(Protocol):
     def release(self) -> None: ...
 
 
-def call_locked(mutex: Mutex, function: Callable[..., T], *args: object) -> T:
+def call_locked[T](mutex: Mutex, function: Callable[..., T], *args: object) -> T:
     """Call a function while this thread holds a mutex.
 
     The mutex is also released when a signal handler raises, at any step: Ctrl-C, or a worker's time limit. On Python 3.14,

@@ -3,22 +3,20 @@
 import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import CancelledError
-from typing import Any, TypeVar
+from typing import Any
 
 from synod.base import OutcomeUnknown, UserError
 from synod.runtime import platform
 
-T = TypeVar("T")
 
-
-async def on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
+async def on_loop[T](loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on the instance's event loop. A `def` handler may be calling through `asyncio.run`."""
     if loop is asyncio.get_running_loop():
         return await work
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
 
 
-def wait_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
+def wait_on[T](loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on the instance's event loop, and block this thread until it has ended."""
     future = asyncio.run_coroutine_threadsafe(work, loop)
     try:

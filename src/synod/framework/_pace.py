@@ -6,7 +6,7 @@ Work is estimated in bytes of JSON to convert. A clock would make simulations di
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 TURN_BYTES: Final = 100_000
 """The work of one turn: some tens of milliseconds with the slowest models."""
@@ -14,9 +14,6 @@ TURN_BYTES: Final = 100_000
 RECORD_BYTES: Final = 500
 KEY_BYTES: Final = 50
 """What a record costs beyond its state, and what a key without a record costs."""
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 class Pace:
@@ -47,7 +44,7 @@ class Pace:
             asyncio.get_running_loop().call_soon(self._begin_turn)
 
 
-async def map_keys(function: Callable[[T], R], keys: Sequence[T]) -> list[R]:
+async def map_keys[T, R](function: Callable[[T], R], keys: Sequence[T]) -> list[R]:
     """Call a cheap function for each of many keys."""
     results: list[R] = []
     step = TURN_BYTES // KEY_BYTES
@@ -58,7 +55,7 @@ async def map_keys(function: Callable[[T], R], keys: Sequence[T]) -> list[R]:
     return results
 
 
-async def gather_in_parts(request: Callable[[T], Awaitable[R]], items: Sequence[T], at_once: int) -> list[R]:
+async def gather_in_parts[T, R](request: Callable[[T], Awaitable[R]], items: Sequence[T], at_once: int) -> list[R]:
     """Make a request for each item. All at once would block the event loop, and could exceed their own time limit."""
     results: list[R] = []
     for start in range(0, len(items), at_once):

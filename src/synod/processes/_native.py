@@ -1,7 +1,7 @@
 """Chooses the mechanisms of this system."""
 
 import sys
-from typing import Final, TypeAlias
+from typing import Final
 
 from synod.base import UserError
 from synod.runtime.platform import IS_POSIX
@@ -11,7 +11,7 @@ if sys.platform == "win32":
 else:
     from . import _posix as _native
 
-GroupLeader: TypeAlias = _native.GroupLeader
+type GroupLeader = _native.GroupLeader
 close_channel: Final = _native.close_channel
 connect_reader: Final = _native.connect_reader
 dump_stacks_on_sigquit: Final = _native.dump_stacks_on_sigquit

@@ -9,7 +9,7 @@ import socket
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, TypeAlias
+from typing import IO, TYPE_CHECKING
 
 from ._parent import dying_with_parent, parent_environment
 from ._parent import watch_parent as watch_parent
@@ -20,7 +20,7 @@ if TYPE_CHECKING:  # every command imports this module, and most need neither
 
 assert sys.platform != "win32"
 
-GroupLeader: TypeAlias = "asyncio.subprocess.Process"
+type GroupLeader = "asyncio.subprocess.Process"
 
 
 # -- in the parent --------------------------------------------------------------------------------------------------------

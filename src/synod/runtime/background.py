@@ -7,14 +7,12 @@ that report off. All records go to one logger, and a test fails if it causes one
 import asyncio
 import logging
 from functools import partial
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 log: Final = logging.getLogger("synod.background")
 
 
-def reported(what: str, task: asyncio.Task[T]) -> asyncio.Task[T]:
+def reported[T](what: str, task: asyncio.Task[T]) -> asyncio.Task[T]:
     """Have the exception of a task logged, and return the task. Do not use this if a caller takes the exception.
 
     `what` names the work, as in "the release of a lock".

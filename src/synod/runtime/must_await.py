@@ -9,12 +9,9 @@ import functools
 import inspect
 from collections.abc import Callable, Coroutine, Generator
 from types import CoroutineType, FunctionType, MethodType
-from typing import Any, Final, NoReturn, ParamSpec, TypeVar
+from typing import Any, Final, NoReturn
 
 from synod.base import UserError
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _ADVICE: Final = (
     "Put `await` before the call. In a thread or a plain `def` function, use the blocking form: "
@@ -23,7 +20,7 @@ _ADVICE: Final = (
 )
 
 
-def must_await(
+def must_await[**P, R](
     function: Callable[P, Coroutine[Any, Any, R]], *, on_call: Callable[..., None] | None = None
 ) -> Callable[P, Coroutine[Any, Any, R]]:
     """Make an `async def` function or method raise `UserError` when the truth of a call is tested before it is awaited.
@@ -34,7 +31,7 @@ def must_await(
     return CoroutineFunction(function, on_call)
 
 
-def returns_coroutine(function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+def returns_coroutine[**P, R](function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
     """Apply `must_await` to a plain function that returns a coroutine, and let `inspect` take it for an `async def`.
 
     Otherwise a framework would call it in a thread, and drop the coroutine.

@@ -28,7 +28,7 @@ import struct
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     import asyncio
@@ -39,8 +39,6 @@ if sys.platform == "win32":
     from . import _windows as _native
 else:
     from . import _posix as _native
-
-T = TypeVar("T")
 
 
 def _module(name: str) -> Any:  # noqa: ANN401 -- the contents depend on the system
@@ -446,7 +444,7 @@ def remove_signal_handler(loop: asyncio.AbstractEventLoop, number: int) -> None:
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
 
-def result_of(future: Future[T]) -> T:
+def result_of[T](future: Future[T]) -> T:
     """Wait for the result of another thread, so that Ctrl-C can interrupt."""
 
     def wait(timeout: float | None) -> bool:

@@ -10,7 +10,7 @@ import logging
 import socket
 import threading
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from synod.base import is_ip_address
 
@@ -21,10 +21,8 @@ TIMED_OUT: Final = "the DNS lookup timed out"
 _known: Final[dict[str, list[str]]] = {}
 """The last addresses of each name. A process shares them, because it may open another client while DNS fails."""
 
-T = TypeVar("T")
 
-
-def in_thread(work: Callable[[], T]) -> asyncio.Future[T]:
+def in_thread[T](work: Callable[[], T]) -> asyncio.Future[T]:
     """Run a function that may block in a thread of its own. The end of the program does not wait for the thread."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()

@@ -19,9 +19,7 @@ import sys
 from collections.abc import Callable, Hashable, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 Values = Sequence[tuple[ContextVar[Any], object]]
 """Context variables, each with the value that it gets in a job."""
@@ -36,7 +34,7 @@ _observers: Final[set[Callable[[Executor, Future[Any]], None]]] = set()
 _patched_submit: Final[dict[type[Executor], object]] = {}
 
 
-def pass_to_pool_jobs(variable: ContextVar[T], of_caller: Callable[[], T]) -> None:
+def pass_to_pool_jobs[T](variable: ContextVar[T], of_caller: Callable[[], T]) -> None:
     """From now on, run each job and its callbacks with the variable set to what `of_caller` returned to their submitter.
 
     A false value is not passed on. The pools of `multiprocessing` are covered only if that package is loaded, so call
@@ -78,7 +76,7 @@ def _patch_executor(kind: type[Executor], *, user: Hashable) -> None:  # noqa: A
     submit: Callable[..., Future[Any]] = kind.submit
 
     @functools.wraps(submit)
-    def patched(executor: Executor, job: Callable[..., T], /, *args: object, **kwargs: object) -> Future[T]:
+    def patched[T](executor: Executor, job: Callable[..., T], /, *args: object, **kwargs: object) -> Future[T]:
         values = _values_for_all_pools()
         for of_caller in _for_executors.copy():
             values += of_caller()
@@ -136,7 +134,7 @@ def _uses_threads(executor: Executor) -> bool:
     return isinstance(executor, ThreadPoolExecutor) and not isinstance(executor, interpreter_pool)
 
 
-def _with_values(job: Callable[..., T], values: Values) -> Callable[..., T]:
+def _with_values[T](job: Callable[..., T], values: Values) -> Callable[..., T]:
     def job_with_values(*args: object, **kwargs: object) -> T:
         tokens = [variable.set(value) for variable, value in values]
         try:

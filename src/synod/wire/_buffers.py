@@ -1,8 +1,6 @@
 """Converts the buffers that callers pass into `bytes`, the only kind that compiled code accepts."""
 
-from typing import TypeAlias
-
-Buffer: TypeAlias = bytes | bytearray | memoryview
+type Buffer = bytes | bytearray | memoryview
 
 
 def bytes_of(buffer: Buffer) -> bytes:

@@ -15,7 +15,6 @@ from collections import Counter as Count
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TypeVar
 
 import synod
 from _waiting import wait_until
@@ -24,8 +23,6 @@ from synod.core.tree import _watches
 from synod.recipes import Barrier, Cache, Counter, DoubleBarrier, Election, Lock, Queue, RWLock, Semaphore
 from synod.sim import Outcome, Plan, Simulation, run
 from synod.tools.sim import World
-
-T = TypeVar("T")
 
 SESSION_MS = 2_000
 PATIENCE_S = 150.0
@@ -138,7 +135,7 @@ class Story:
         if not holds:
             self.world.violated(sentence)
 
-    async def disturbed(self, cell: Cell, rng: random.Random, work: Awaitable[T]) -> T | None:
+    async def disturbed[T](self, cell: Cell, rng: random.Random, work: Awaitable[T]) -> T | None:
         """Wait for a call that may be cancelled at any step, or lose its session at any step; None if cancelled."""
         task = asyncio.ensure_future(work)
         fate = rng.random()

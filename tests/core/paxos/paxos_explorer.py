@@ -14,7 +14,7 @@ import pickle
 from collections import deque
 from collections.abc import Collection, Hashable, Iterator
 from dataclasses import dataclass, field, fields, is_dataclass
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from paxos_cell import Disk, configuration_of
 
@@ -65,7 +65,7 @@ class Local:
     emptied: bool = False  # whether its disk was emptied at some time
 
 
-Wire: TypeAlias = tuple[int, ...]
+type Wire = tuple[int, ...]
 """The messages on their way: for each of `LINKS` the number of a row of messages. Row 0 is empty."""
 
 INTO = {me: tuple(at for at, (_, receiver) in enumerate(LINKS) if receiver == me) for me in VOTERS}

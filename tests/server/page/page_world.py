@@ -7,15 +7,13 @@ import urllib.request
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from bench.peers import format_replica
 
 from _cells import SETTINGS, config_document, write_config
 from _waiting import PATIENCE_S, wait_until
 from synod.server import Server, load_config
-
-T = TypeVar("T")
 
 
 class Replica:
@@ -34,7 +32,7 @@ class Replica:
         """Do an operator's action, as the page does it; an error is the answer, too."""
         return await asyncio.to_thread(_asked, f"{self._url}/operator/{action}", asked)
 
-    async def until(self, what: str, condition: Callable[[Any], T]) -> T:
+    async def until[T](self, what: str, condition: Callable[[Any], T]) -> T:
         """Ask for a document of the page until a condition is true of it; return what the condition returns."""
 
         async def check() -> T:

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, 
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, Literal, Self, TypeVar
+from typing import Any, Final, Literal, Self
 
 from synod.base import (
     ConnectionLoss,
@@ -36,8 +36,6 @@ from ._claim import BlockingClaim
 from ._limit import BlockingLimit
 from ._lock import BlockingElection, BlockingLock
 from ._threads import LoopEnded, LoopThread, close_at_end, end_other_tasks, leave_at_end, must_not_wait
-
-T = TypeVar("T")
 
 _CLOSE_S: Final = 5.0
 """Maximum time in seconds that `close`, or the end of the program, waits for an event loop that a watcher blocks."""
@@ -155,7 +153,7 @@ class BlockingCell:
         """The underlying asyncio client. Pass its coroutines to `run` to use methods that `BlockingCell` lacks."""
         return self._cell
 
-    def run(self, work: Coroutine[Any, Any, T], *, give_back: Callable[[T], Awaitable[object]] | None = None) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T], *, give_back: Callable[[T], Awaitable[object]] | None = None) -> T:
         """Run a coroutine on the client's event loop, and wait for its result.
 
         Ctrl-C, or any signal handler that raises, cancels the coroutine. If the coroutine had just completed, its work
@@ -369,7 +367,7 @@ class BlockingCell:
         )
         return self._run_create(create, undo)[0]
 
-    def _run_create(self, create: Callable[[], Coroutine[Any, Any, T]], undo: Callable[[T], Awaitable[object]]) -> T:
+    def _run_create[T](self, create: Callable[[], Coroutine[Any, Any, T]], undo: Callable[[T], Awaitable[object]]) -> T:
         """Run a call that may create ephemerals. They are also deleted if an interrupt replaces `OutcomeUnknown`."""
         unreported: list[UnconfirmedCreate] = []
         create = fenced(self.cell, create)

@@ -18,7 +18,7 @@ import inspect
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from synod.base import SynodError, UserError
 from synod.client.fences._lock_owner import (
@@ -55,7 +55,6 @@ __all__ = [
     "this_caller",
 ]
 
-T = TypeVar("T")
 
 GRACE_S: Final = 0.5
 """Seconds that `end_other_tasks` waits before it cancels. Tasks that wait on a closed client fail within a few iterations
@@ -95,7 +94,7 @@ class LoopEnded(Exception):
         self.has_begun = has_begun
 
 
-class Call(Generic[T]):
+class Call[T]:
     """A coroutine that a thread waits for, and that can be undone if the thread is interrupted.
 
     Args:
@@ -144,7 +143,7 @@ class Call(Generic[T]):
                     await self._undo_result(result)
 
 
-class _Outcome(Generic[T]):
+class _Outcome[T]:
     """The result that one thread waits for. Only the loop's thread sets it."""
 
     __slots__ = ("_error", "_results", "_settled", "is_settled")
@@ -251,7 +250,7 @@ class LoopThread:
         """Whether this is the loop's own thread, which must not wait for the loop."""
         return threading.current_thread() is self.thread
 
-    def run(
+    def run[T](
         self,
         work: Coroutine[Any, Any, T],
         undo: Callable[[T], Awaitable[object]] | None = None,
@@ -299,7 +298,7 @@ class LoopThread:
                     self.finish(call.undo)  # a second interrupt may have arrived before the undo was scheduled
             raise
 
-    def call(self, function: Callable[[], Coroutine[Any, Any, T]], *, timeout: float | None = None) -> T:
+    def call[T](self, function: Callable[[], Coroutine[Any, Any, T]], *, timeout: float | None = None) -> T:
         """Call a coroutine function on the loop, and wait for what it returns.
 
         Args:
@@ -336,7 +335,7 @@ class LoopThread:
         outcome: _Outcome[object] = _Outcome()
         self.soon(self._begin, function, outcome)
 
-    def _begin(self, function: Callable[[], Coroutine[Any, Any, T]], outcome: _Outcome[T]) -> None:
+    def _begin[T](self, function: Callable[[], Coroutine[Any, Any, T]], outcome: _Outcome[T]) -> None:
         if self._ending is not None:
             outcome.fail(LoopEnded(has_begun=False))
         else:

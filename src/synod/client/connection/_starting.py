@@ -6,19 +6,17 @@ of them. So it is simpler to repeat all of it than to retry each write.
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from synod.base import ConnectionLoss, OutcomeUnknown
 from synod.client._errors import Unavailable
-
-T = TypeVar("T")
 
 START_ATTEMPTS: Final = 5
 
 _log = logging.getLogger("synod.client")
 
 
-async def start_with_retries(
+async def start_with_retries[T](
     start: Callable[[], Awaitable[T]], what: str, *, retry_on: type[OutcomeUnknown] = ConnectionLoss
 ) -> T:
     """Return the result of `start`, which must close whatever it has opened when it fails.

@@ -15,7 +15,7 @@ import functools
 import sys
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from synod.base import LockLost
 from synod.client.connection._clock import loop_here
@@ -30,10 +30,8 @@ from ._save_permit import SavePermit, permit_of_caller
 if TYPE_CHECKING:
     from synod.client.znodes._client import Client
 
-Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
-T = TypeVar("T")
 
-Start = Callable[[], Coroutine[Any, Any, T]]
+type Start[T] = Callable[[], Coroutine[Any, Any, T]]
 Take = Callable[[Reader], Any]
 _Run = Callable[[Any, Start[Any]], Any]
 
@@ -72,7 +70,7 @@ class _MethodForProgram(CoroutineFunction):
         return UnawaitedCall(self._run(args[0], functools.partial(self._function, *args, **kwargs)), self._name)
 
 
-def for_program(run: _Run) -> Callable[[Method], Method]:
+def for_program[Method: Callable[..., Coroutine[Any, Any, Any]]](run: _Run) -> Callable[[Method], Method]:
     """Return a decorator for a coroutine method, which passes the program's calls through `run`, and not synod's own.
 
     `run` is called in the caller's own context, with the object and a function that starts the method.
@@ -84,7 +82,7 @@ def for_program(run: _Run) -> Callable[[Method], Method]:
     return decorate
 
 
-def fenced(cell: Client, start: Start[T]) -> Start[T]:
+def fenced[T](cell: Client, start: Start[T]) -> Start[T]:
     """Return a function like `start`, whose writes depend on the locks that the caller has now, and on its `SavePermit`."""
     if (permit := permit_of_caller()) is not None:
         if cell._loop is not loop_here():  # noqa: SLF001 -- a blocking client
@@ -100,12 +98,12 @@ def fenced(cell: Client, start: Start[T]) -> Start[T]:
     return functools.partial(_run_under, [*dict.fromkeys(locks)], start) if locks else start
 
 
-async def _run_with_permit(permit: SavePermit, start: Start[T]) -> T:
+async def _run_with_permit[T](permit: SavePermit, start: Start[T]) -> T:
     await permit.require()
     return await start()
 
 
-async def _run_under(locks: list[Held], start: Start[T]) -> T:
+async def _run_under[T](locks: list[Held], start: Start[T]) -> T:
     outer = locks_of_write.get()
     locks_of_write.set(locks)
     try:
@@ -117,12 +115,12 @@ async def _run_under(locks: list[Held], start: Start[T]) -> T:
         locks_of_write.set(outer)  # not `reset`: garbage collection may close this coroutine in another context
 
 
-def fenced_write(method: Method) -> Method:
+def fenced_write[Method: Callable[..., Coroutine[Any, Any, Any]]](method: Method) -> Method:
     """Decorate a method that writes: of a `Cell`, or of an object that has its client in `_cell`."""
     return for_program(_start_fenced)(method)
 
 
-def _start_fenced(writer: Any, start: Start[T]) -> Coroutine[Any, Any, T]:  # noqa: ANN401 -- see `fenced_write`
+def _start_fenced[T](writer: Any, start: Start[T]) -> Coroutine[Any, Any, T]:  # noqa: ANN401 -- see `fenced_write`
     cell: Client = getattr(writer, "_cell", writer)
     return fenced(cell, start)()
 

@@ -19,11 +19,9 @@ from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from pathlib import Path
 from types import CodeType, FrameType, FunctionType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from synod.runtime.libraries import PYTHON, unsupported
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class ThreadCaller:
@@ -218,7 +216,7 @@ _OWN: Final = this_caller.__code__.co_filename.removesuffix(str(Path("client", "
 """The folder of this package."""
 
 
-def has_owner(function: Function) -> Function:
+def has_owner[Function: Callable[..., Any]](function: Function) -> Function:
     """Register a coroutine function of synod that calls `caller`.
 
     A thread that runs such a function must identify its current job first. That takes 10 to 100 us, which other calls

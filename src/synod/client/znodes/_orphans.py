@@ -23,7 +23,7 @@ import contextlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import NoAuth, NoNode, OutcomeUnknown, SessionExpired, SynodError, Unimplemented, UserError
 from synod.wire import (
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
 
     from ._client import Client
 
-T = TypeVar("T")
 
 _UNKNOWN_MAX: Final = 256
 """Maximum number of creates with an unknown outcome whose ephemerals the cleanup after a cancelled call spares."""
@@ -103,7 +102,7 @@ class OrphanCleaner:
         self._unconfirmed: list[UnconfirmedCreate] = []
         self._unreported: dict[asyncio.Task[Any] | None, list[UnconfirmedCreate]] = {}  # see `call_for_thread`
 
-    async def create(
+    async def create[T](
         self,
         request: Request,
         path: str,
@@ -154,7 +153,7 @@ class OrphanCleaner:
             for unconfirmed in self._unconfirmed:
                 _exclude_other(unconfirmed, request, response)
 
-    def _undo(
+    def _undo[T](
         self,
         request: Request,
         ephemerals: Callable[[T], Sequence[str]],
@@ -172,7 +171,7 @@ class OrphanCleaner:
             elif isinstance(response.exception(), OutcomeUnknown):
                 self._resolve(self._track_unconfirmed(request, seen, response))
 
-    def _track_unconfirmed(
+    def _track_unconfirmed[T](
         self, request: Request, seen: Sequence[int], response: asyncio.Future[tuple[T, int]]
     ) -> UnconfirmedCreate:
         """Register a create whose response was lost, so that it learns of the ephemerals of other calls."""
@@ -193,7 +192,7 @@ class OrphanCleaner:
             lambda _: self._unconfirmed.remove(unconfirmed)
         )
 
-    async def call_for_thread(self, call: Callable[[], Awaitable[T]], unreported: list[UnconfirmedCreate]) -> T:
+    async def call_for_thread[T](self, call: Callable[[], Awaitable[T]], unreported: list[UnconfirmedCreate]) -> T:
         """Make a call for a thread. If the response is lost, add the create to `unreported`, for `resolve_unreported`.
 
         The thread may be interrupted after the call has ended, and then never receives its `OutcomeUnknown`.

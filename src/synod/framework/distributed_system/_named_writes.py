@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from synod.base import LockLost, NotApplied, UserError
 from synod.framework.key_locks import Key, key_bytes
@@ -26,8 +26,6 @@ from .requests import (
     not_changed,
     with_loss_logged,
 )
-
-T = TypeVar("T")
 
 _TIMEOUT_S_MIN: Final = 0.05
 """A write with a shorter timeout takes the lock, which has rules for a timeout that ends during a round trip."""
@@ -87,7 +85,7 @@ def _may_be_direct(lock_wait_s: float, write_options: WriteOptions) -> bool:
     return lock_wait_s >= _TIMEOUT_S_MIN and write_options.lifetimes is None
 
 
-async def _write_in_turn(
+async def _write_in_turn[T](
     system: SystemConnection,
     key: Key,
     state: bytes | None,

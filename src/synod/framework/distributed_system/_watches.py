@@ -8,7 +8,7 @@ import contextlib
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from synod.base import BadArguments, NotApplied, OutcomeUnknown, SessionExpired
 from synod.client import Unavailable
@@ -21,8 +21,6 @@ from synod.framework.state.models import decode
 from ._open_system import OpenSystem
 from ._system_connection import SystemConnection
 from .replicas import key_of, state_key, value_in
-
-T = TypeVar("T")
 
 _RETRY_S: Final = 0.5
 
@@ -87,7 +85,7 @@ def _source(
     raise BadArguments('watch needs either a key or a prefix, as in watch("mode") or watch(prefix="workers/")')
 
 
-class AsyncWatch(AsyncIterator[T]):
+class AsyncWatch[T](AsyncIterator[T]):
     """The changes of a key or prefix. Create it on the system's event loop. Garbage collection ends its subscription."""
 
     def __init__(self, connection: SystemConnection, key: Key | None, prefix: str | None, *, retry: bool) -> None:
@@ -108,7 +106,7 @@ class AsyncWatch(AsyncIterator[T]):
         self.close()
 
 
-class BlockingWatch(Iterator[T]):
+class BlockingWatch[T](Iterator[T]):
     """The changes of a key or prefix, for a thread."""
 
     def __init__(self, system: object, opened: OpenSystem, key: Key | None, prefix: str | None, *, retry: bool) -> None:

@@ -6,7 +6,7 @@ otherwise serialize those writes. A function with `busy="share"` is no substitut
 
 import json
 from collections.abc import AsyncIterator
-from typing import Any, TypeVar
+from typing import Any
 
 from synod.base import UserError
 from synod.framework.state.models import as_model
@@ -19,8 +19,6 @@ from .instance import LocalInstance
 from .keys import View, refuse_outdated_list
 from .keys.transactions import current_savepoint
 
-R = TypeVar("R")
-
 
 class KeyReads:
     """The methods of `Service` with the same names describe the results and the errors."""
@@ -29,7 +27,7 @@ class KeyReads:
         self.name = reads.name
         self._reads = reads
 
-    async def state_of(self, key: str, model: type[R] | None, *, hold: bool) -> R | dict[str, Any]:
+    async def state_of[R](self, key: str, model: type[R] | None, *, hold: bool) -> R | dict[str, Any]:
         """Read the state of a key."""
         loop, store = await self._reads.store()
         canonical = self._reads.canonical(key)
@@ -46,7 +44,7 @@ class KeyReads:
             saves.copies.append(Copy(canonical, value, encoded))
         return value
 
-    async def states(self, prefix: str, model: type[R] | None) -> AsyncIterator[tuple[str, R | dict[str, Any]]]:
+    async def states[R](self, prefix: str, model: type[R] | None) -> AsyncIterator[tuple[str, R | dict[str, Any]]]:
         """Read the keys with a prefix."""
         loop, store = await self._reads.store()
         if not isinstance(prefix, str):
@@ -69,7 +67,7 @@ class KeyReads:
                 f"parameters filled in. `synod routes` lists the keys. {SLASH_HINT}"
             )
 
-    def view(self, spec: ViewSpec, model: type[R]) -> View[R]:
+    def view[R](self, spec: ViewSpec, model: type[R]) -> View[R]:
         """Return the queries of a view that was declared."""
 
         async def instance() -> LocalInstance:

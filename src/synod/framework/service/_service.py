@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import EllipsisType, TracebackType
-from typing import Any, Final, ParamSpec, Self, TypeVar, overload
+from typing import Any, Final, Self, overload
 from weakref import WeakValueDictionary
 from wsgiref.types import WSGIApplication
 
@@ -78,9 +78,6 @@ from .keys import FunctionDecorator, KeyedFunction, View, new_call
 from .routes import Keyed, Mark, Spelling, checked_concurrency, stored_shape
 from .steps import UnprotectedWrites, run_without_key
 from .tasks import CallLimits, run_calls
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 DRAIN_S: Final = 30.0
 """Maximum time that shutdown waits for requests in flight, unless a route has a longer `run_s`."""
@@ -343,7 +340,7 @@ class Service:
         keyed = Keyed(key, busy, wait_s, run_s, read_only).checked()
         limits = CallLimits(concurrency, attempts).checked()
 
-        def add(function: Callable[P, Any]) -> KeyedFunction[P, Any]:
+        def add[**P](function: Callable[P, Any]) -> KeyedFunction[P, Any]:
             if self._maker.has_started:
                 raise UserError(
                     f"cannot add {function.__name__}: the service {self.name} has already started. Decorate all "
@@ -356,7 +353,7 @@ class Service:
 
         return add
 
-    def table(
+    def table[R](
         self,
         key: str,
         model: type[R],
@@ -405,9 +402,9 @@ class Service:
         return Table(tables.catalog, schema)
 
     @overload
-    def transaction(self, function: Callable[P, R], /) -> TransactionFunction[P, R]: ...
+    def transaction[**P, R](self, function: Callable[P, R], /) -> TransactionFunction[P, R]: ...
     @overload
-    def transaction(
+    def transaction[**P, R](
         self,
         /,
         *,
@@ -458,9 +455,9 @@ class Service:
         return add if function is None else add(function)
 
     @overload
-    def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
+    def task[**P, R](self, function: Callable[P, R], /) -> Task[P, R]: ...
     @overload
-    def task(
+    def task[**P, R](
         self,
         /,
         *,
@@ -566,9 +563,9 @@ class Service:
     @overload
     async def state_of(self, key: str, *, hold: bool = True) -> dict[str, Any]: ...
     @overload
-    async def state_of(self, key: str, model: type[R], *, hold: bool = True) -> R: ...
+    async def state_of[R](self, key: str, model: type[R], *, hold: bool = True) -> R: ...
     @must_await
-    async def state_of(self, key: str, model: type[R] | None = None, *, hold: bool = True) -> R | dict[str, Any]:
+    async def state_of[R](self, key: str, model: type[R] | None = None, *, hold: bool = True) -> R | dict[str, Any]:
         """Read the state of any key. The result includes every write that was acknowledged before this call.
 
         In a write with `atomic=True`, the key joins the transaction, and the result includes the transaction's changes.
@@ -599,10 +596,10 @@ class Service:
     @overload
     def states(self, prefix: str = "") -> AsyncIterator[tuple[str, dict[str, Any]]]: ...
     @overload
-    def states(self, prefix: str, model: type[R]) -> AsyncIterator[tuple[str, R]]: ...
+    def states[R](self, prefix: str, model: type[R]) -> AsyncIterator[tuple[str, R]]: ...
     @overload
-    def states(self, *, model: type[R]) -> AsyncIterator[tuple[str, R]]: ...
-    async def states(
+    def states[R](self, *, model: type[R]) -> AsyncIterator[tuple[str, R]]: ...
+    async def states[R](
         self, prefix: str = "", model: type[R] | None = None
     ) -> AsyncIterator[tuple[str, R | dict[str, Any]]]:
         """Read the keys that have state, in no particular order.
@@ -636,8 +633,8 @@ class Service:
     @overload
     def watch(self, key: str) -> StateWatch[dict[str, Any]]: ...
     @overload
-    def watch(self, key: str, model: type[R]) -> StateWatch[R]: ...
-    def watch(self, key: str, model: type[R] | None = None) -> StateWatch[Any]:
+    def watch[R](self, key: str, model: type[R]) -> StateWatch[R]: ...
+    def watch[R](self, key: str, model: type[R] | None = None) -> StateWatch[Any]:
         """Iterate over the state of a key: its current state first, and then its state after each change.
 
         The first value includes every write that was acknowledged before the iteration began. Each later value is
@@ -713,7 +710,7 @@ class Service:
         """
         return self._reads.changes(prefix, known)
 
-    def view(self, key: str, model: type[R], *, index: Sequence[str | Sequence[str]] = ()) -> View[R]:
+    def view[R](self, key: str, model: type[R], *, index: Sequence[str | Sequence[str]] = ()) -> View[R]:
         """Declare filtered, sorted and paged lists of the keys that have one template.
 
         With state in the cell, each instance keeps a copy of these keys in memory, and `Service.connect` loads one at

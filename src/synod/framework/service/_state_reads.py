@@ -3,7 +3,7 @@
 import logging
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from synod.base import UserError
 from synod.framework.runs import current_gate, run_if_any
@@ -16,8 +16,6 @@ from ._state_changes import StateChanges, checked_etags
 from ._state_watch import StateWatch
 from .instance import LocalInstance, ServiceAccess
 from .transactions import CURRENT_ATTEMPT
-
-R = TypeVar("R")
 
 _log = logging.getLogger("synod.service")
 
@@ -37,7 +35,7 @@ class StateReads:
         self.name, self.keys, self._access, self._options = name, keys, access, options
         self._has_reported_wildcard = False
 
-    def watch(self, key: str, model: type[R] | None) -> StateWatch[Any]:
+    def watch[R](self, key: str, model: type[R] | None) -> StateWatch[Any]:
         """Follow a key."""
 
         async def subscribe() -> Subscription:

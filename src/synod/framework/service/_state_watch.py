@@ -8,7 +8,7 @@ import asyncio
 import json
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, Self, TypeVar, cast
+from typing import Final, Self, cast
 
 from synod.base import SynodError
 from synod.framework.runs import Run, run_if_any
@@ -17,15 +17,13 @@ from synod.framework.state.models import as_model
 
 from .hosting import on_loop, release_with_request
 
-T = TypeVar("T")
-
 _log = logging.getLogger("synod.state")
 
 HELD_S: Final = 1.0
 """How long a write may wait for a change of its own key before a warning."""
 
 
-class StateWatch(Generic[T]):
+class StateWatch[T]:
     """The states of one key, for a caller on any event loop. Concurrent steps are serialized.
 
     Args:

@@ -8,7 +8,7 @@ import functools
 import inspect
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import Any, Concatenate, Protocol, Self, overload
 
 from synod.base import UserError
 from synod.framework.http.asgi import layer_with, separate_commit
@@ -17,14 +17,8 @@ from synod.runtime.must_await import must_await
 
 from .tasks import StoredFunction
 
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-S = TypeVar("S")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
 
-
-class Task(Protocol[P, R_co]):
+class Task[**P, R_co](Protocol):
     """A function that a transaction can send. Create it with `Service.task`.
 
     Example:
@@ -71,7 +65,7 @@ class Task(Protocol[P, R_co]):
         ...
 
 
-class TransactionFunction(Protocol[P, R_co]):
+class TransactionFunction[**P, R_co](Protocol):
     """A function that changes records atomically, wherever it is called. Create it with `Service.transaction`.
 
     Example:
@@ -124,7 +118,7 @@ class TransactionFunction(Protocol[P, R_co]):
     @overload
     def __get__(self, instance: None, owner: type, /) -> Self: ...
     @overload
-    def __get__(
+    def __get__[S, **Q, R](
         self: TransactionFunction[Concatenate[S, Q], R], instance: S, owner: type | None = None, /
     ) -> Callable[Q, R]: ...
 

@@ -11,18 +11,16 @@ import os
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from synod.formats.settings import Version, paths
 
 from ._errors import Invalid
 from ._model import Model
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
-class Merged(Generic[T]):
+class Merged[T]:
     """The effective settings of one process.
 
     Args:
@@ -43,7 +41,7 @@ def variable(path: str, name: str) -> str:
     return re.sub(r"\W", "_", f"{path.rpartition('/')[2]}_{name}").upper()
 
 
-def ignored_variables(model: Model[T], path: str, environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+def ignored_variables[T](model: Model[T], path: str, environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """Yield the variables that seem to name a value inside a group, such as `SHOP_POOL__SIZE`, each with that group."""
     if model.reads_nested_variables:
         return
@@ -56,7 +54,7 @@ def ignored_variables(model: Model[T], path: str, environ: Mapping[str, str]) ->
                 yield one, name
 
 
-def merge(model: Model[T], path: str, version: Version, environment: str, environ: Mapping[str, str]) -> Merged[T]:
+def merge[T](model: Model[T], path: str, version: Version, environment: str, environ: Mapping[str, str]) -> Merged[T]:
     """Put the layers on top of each other.
 
     Raises:
@@ -88,7 +86,7 @@ def merge(model: Model[T], path: str, version: Version, environment: str, enviro
         raise named from refusal
 
 
-class Override(Generic[T]):
+class Override[T]:
     """The values of `Settings.override`, on top of all layers.
 
     Args:
@@ -121,7 +119,7 @@ class Override(Generic[T]):
         return last[1]
 
 
-def try_everywhere(
+def try_everywhere[T](
     model: Model[T], path: str, version: Version, before: Version, environment: str, environ: Mapping[str, str]
 ) -> Merged[T]:
     """Try a version before it is published: as this process would use it, and for each environment that it changes.
@@ -179,7 +177,7 @@ def _stored_values(version: Version) -> set[tuple[str, paths.Parts, str]]:
     }
 
 
-def _layered(
+def _layered[T](
     model: Model[T], path: str, version: Version, environment: str, environ: Mapping[str, str]
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the values that count in a process, and where each field's value comes from."""

@@ -11,7 +11,7 @@ import types
 import typing
 from collections.abc import Mapping
 from importlib import import_module
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from synod.base import UserError, read_json
 from synod.formats.settings import paths
@@ -23,12 +23,10 @@ from ._errors import Invalid
 from ._input import InputReader, parse_json
 from ._shape import is_secret, shape_of
 
-T = TypeVar("T")
-
 PLAIN: Final = (bool, int, float, str)
 
 
-class Model(Generic[T]):
+class Model[T]:
     """Adapts the user's settings class: lists its fields, validates values and builds instances.
 
     Attributes:

@@ -3,11 +3,9 @@
 Each keeps its cause apart from that outcome, because an earlier part of the same request may have been applied.
 """
 
-from typing import Final, TypeVar
+from typing import Final
 
 from synod.base import NotApplied, UserError
-
-_Error = TypeVar("_Error", bound=Exception)
 
 UNCHANGED: Final = "Nothing was changed."
 
@@ -22,15 +20,15 @@ class TooLarge(UserError):
     """A record or a commit exceeds its limit. The response names that limit, also in a read request."""
 
 
-def unsaved(
-    kind: type[_Error],
+def unsaved[Error: Exception](
+    kind: type[Error],
     cause: str,
     advice: str = "",
     *,
     retry: bool = False,
     source: Exception | None = None,
     outcome: str = "Nothing was saved.",
-) -> _Error:
+) -> Error:
     """Return an error that says that nothing was saved.
 
     Args:

@@ -10,13 +10,11 @@ import enum
 import functools
 import re
 from collections.abc import Coroutine, Mapping, Sequence
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from synod.base import LocalProtocolError, UserError
 
 from ._sql import POSTGRES, SQLITE, Sql
-
-T = TypeVar("T")
 
 Values = Mapping[str, object]
 Rows = Sequence[Sequence[Any]]
@@ -130,7 +128,7 @@ class _NoCommit:
             self._attributes["commit"] = self._replaced
 
 
-def at_once(steps: Coroutine[Any, Any, T]) -> T:
+def at_once[T](steps: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that waits for nothing, and return its result."""
     try:
         steps.send(None)

@@ -7,7 +7,7 @@ connection has imported its library.
 import functools
 import sys
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from synod.base import UserError
 from synod.framework.stores import _sqlalchemy
@@ -17,10 +17,8 @@ from ._django import Django
 from ._driver import NAME, Driver, Found, Rows, Values, percent
 from ._sql import POSTGRES, SQLITE
 
-T = TypeVar("T")
 
-
-async def _done(step: T | Awaitable[T]) -> T:
+async def _done[T](step: T | Awaitable[T]) -> T:
     """Return the result of a call, which has to be awaited if the library is one for asyncio."""
     return await step if isinstance(step, Awaitable) else step
 

@@ -19,14 +19,12 @@ import contextlib
 import itertools
 import sys
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from synod.base import UserError
 
 from ._driver import NAME, Commit, Driver, Found, Rows, Values, at_once, sql_of
 from ._sql import SQLITE
-
-T = TypeVar("T")
 
 _RELOADED_PER_QUERY: Final = 500
 """Maximum number of objects that one query reloads. Databases limit the number of parameters in a statement."""
@@ -282,7 +280,7 @@ class Async(Driver):
             )
         self.sql = self._driver.sql
 
-    async def _run(self, step: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def _run[T](self, step: Callable[[], Coroutine[Any, Any, T]]) -> T:
         result: T = await self.connection.run_sync(lambda _: at_once(step()))
         return result
 

@@ -1,22 +1,13 @@
 """`Write`: the object that a `synod.fenced` block works with."""
 
-from typing import TYPE_CHECKING, Any, Generic
+from typing import Any
 
 from synod.framework.runs import BlockStatus
 
 from ._block import Block
 
-if TYPE_CHECKING:
-    from typing import TypeVar
 
-    Answer = TypeVar("Answer", default=Any)
-else:
-    from typing import TypeVar
-
-    Answer = TypeVar("Answer")
-
-
-class Write(Generic[Answer]):
+class Write[Answer = Any]:
     """The state of one fenced transaction: the value of `with synod.fenced(...) as write`.
 
     Example:

@@ -20,7 +20,7 @@ Both have the same methods, which `run_transaction` (for `async def`) and `run_t
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from synod.base import OutcomeUnknown, UserError, measure
 from synod.framework._loops import on_loop, refuse_event_loop, running_loop, wait_on
@@ -36,8 +36,6 @@ from ._transaction import ENDINGS, Mark, Nesting, Restart, Transaction
 from .contention import Contention
 from .orm import HeldSql, Hook, Instances
 from .snapshots import Arguments
-
-T = TypeVar("T")
 
 _log = logging.getLogger("synod.state")
 
@@ -109,13 +107,13 @@ class _NewTransaction:
                 loaded.append(record)
         return loaded
 
-    def call(self, function: Callable[..., T]) -> T:
+    def call[T](self, function: Callable[..., T]) -> T:
         if not HeldSql.is_wanted():
             return function(*self._arguments.args, **self._arguments.kwargs)
         with self._hold_sql():
             return function(*self._arguments.args, **self._arguments.kwargs)
 
-    def call_async(self, function: Callable[..., Awaitable[T]]) -> Awaitable[T]:
+    def call_async[T](self, function: Callable[..., Awaitable[T]]) -> Awaitable[T]:
         if not HeldSql.is_wanted():
             return function(*self._arguments.args, **self._arguments.kwargs)
         return self._call_holding(self._hold_sql(), function)
@@ -129,12 +127,12 @@ class _NewTransaction:
         self._is_deadlocked = True
         raise Restart
 
-    async def _call_holding(self, sql: HeldSql, function: Callable[..., Awaitable[T]]) -> T:
+    async def _call_holding[T](self, sql: HeldSql, function: Callable[..., Awaitable[T]]) -> T:
         with sql:
             async with sql.own_thread():
                 return await function(*self._arguments.args, **self._arguments.kwargs)
 
-    def for_caller(self, result: T) -> T:
+    def for_caller[T](self, result: T) -> T:
         """Return the caller's own object if the function has returned its copy of an argument."""
         return self._arguments.original(result)
 
@@ -287,12 +285,12 @@ class _JoinedCall:
             self._unchanged_records = [record for record in self._records if given.is_settled(record)]
         return self._nesting
 
-    def call(self, function: Callable[..., T]) -> T:
+    def call[T](self, function: Callable[..., T]) -> T:
         return function(*self._args, **self._kwargs)
 
     call_async = call
 
-    def for_caller(self, result: T) -> T:
+    def for_caller[T](self, result: T) -> T:
         return result
 
     def _other_changes(self) -> object:
@@ -346,7 +344,7 @@ class _JoinedCall:
         return self._other_changes() == self._other_changes_at_begin
 
 
-async def run_transaction(
+async def run_transaction[T](
     catalog: Catalog,
     name: str,
     function: Callable[..., Awaitable[T]],
@@ -389,7 +387,7 @@ async def run_transaction(
         _close(steps)
 
 
-def run_transaction_blocking(
+def run_transaction_blocking[T](
     catalog: Catalog,
     name: str,
     function: Callable[..., T],
@@ -420,7 +418,7 @@ def hook_caller(engine: Engine) -> Callable[[Hook], object]:
     return call
 
 
-def _run_blocking(catalog: Catalog, steps: _JoinedCall | _NewTransaction, function: Callable[..., T]) -> T:
+def _run_blocking[T](catalog: Catalog, steps: _JoinedCall | _NewTransaction, function: Callable[..., T]) -> T:
     with contextlib.ExitStack() as stack:
         stack.callback(_close, steps)
         while True:

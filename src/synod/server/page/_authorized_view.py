@@ -6,7 +6,7 @@ below a znode whose children they may not list, users type its path.
 
 import copy
 from collections.abc import Callable, Collection, Iterator
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from synod.admin import ReplicaStatus
 from synod.core.tree import permits_read
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 Identity = tuple[bytes, bytes]
 Document = dict[str, Any]
 
-T = TypeVar("T")
 
 TEXT_BYTES_MAX: Final = 64 * 1024
 """Maximum part of a value that is sent to a page."""
@@ -181,14 +180,14 @@ class AuthorizedView:
         view._finds = {one: self.may_list(one) for one in known}  # noqa: SLF001 -- same class
         return view
 
-    def records(self, directory: bytes, decode: Callable[[bytes], T]) -> Iterator[tuple[str, T]]:
+    def records[T](self, directory: bytes, decode: Callable[[bytes], T]) -> Iterator[tuple[str, T]]:
         """Yield the name and the record of each child that has one."""
         for name in self.names(directory):
             found = self.record(directory + b"/" + name, decode)
             if found is not None:
                 yield text(name), found
 
-    def record(self, path: bytes, decode: Callable[[bytes], T]) -> T | None:
+    def record[T](self, path: bytes, decode: Callable[[bytes], T]) -> T | None:
         """Read a znode with a decoder of `synod.formats`; None if it is missing, hidden, empty or something else."""
         try:
             return decode(value) if (value := self.value(path)) else None

@@ -15,11 +15,9 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ._time_slice import TimeSlice
-
-T = TypeVar("T")
 
 REST: Final = 400
 """Seconds of rest for each second of work: a quarter of a per cent of a core. Three viewers' requests take a little more."""
@@ -43,7 +41,7 @@ class _CachedResult:
         self.asked_at = self.made_at = time.monotonic()
         self.task = asyncio.ensure_future(self._make(make))
 
-    async def _make(self, make: Callable[[TimeSlice], Awaitable[T]]) -> T:
+    async def _make[T](self, make: Callable[[TimeSlice], Awaitable[T]]) -> T:
         self.time_slice.resume()
         try:
             return await make(self.time_slice)
@@ -67,7 +65,7 @@ class ResultCache:
         """Read all again: an operator has changed something, and looks for it."""
         self._kept.clear()
 
-    async def get(self, key: Hashable, make: Callable[[TimeSlice], Awaitable[T]], at_least_s: float = 0.0) -> T:
+    async def get[T](self, key: Hashable, make: Callable[[TimeSlice], Awaitable[T]], at_least_s: float = 0.0) -> T:
         """Return a result: the one that is kept or under way, or a new one.
 
         Args:

@@ -18,7 +18,7 @@ import itertools
 import secrets
 import shlex
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from synod.admin import RefusedByCell
 from synod.base import NoAuth, NoNode, NotApplied, OutcomeUnknown, QuotaExceeded
@@ -28,7 +28,6 @@ from synod.wire import Create, Delete, Stat
 if TYPE_CHECKING:
     from synod.client import Cell
 
-T = TypeVar("T")
 
 GAP_MAX: Final = 10_000_000
 """Default limit for the sum of the missing numbers. That many keep a cell busy for minutes, and write over 1 GB of log."""
@@ -213,7 +212,7 @@ def _unfinished(reason: str) -> RefusedByCell:
     )
 
 
-async def _map(ask: Callable[[str], Awaitable[T]], paths: Iterable[str]) -> list[T]:
+async def _map[T](ask: Callable[[str], Awaitable[T]], paths: Iterable[str]) -> list[T]:
     """Make a request for each path, with a bounded number in flight."""
     results: list[T] = []
     rest = iter(paths)

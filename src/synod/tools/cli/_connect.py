@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from synod.client import Cell, Unavailable, connect
 from synod.client._internal import closing_at_revocation, parse_hosts
@@ -12,8 +12,6 @@ from ._interrupts import run
 from ._output import print_error
 from ._survey import CELL_OPTION_HINT, StatusCredentials, why_unavailable, why_waiting
 
-T = TypeVar("T")
-
 NOTICE_S: Final = 0.5
 """Time after which a command that is still connecting tells the user why. A cell that serves answers much sooner."""
 
@@ -21,7 +19,7 @@ PROBE_S: Final = 0.4
 """Longest wait for the reason, so that the message appears within a second."""
 
 
-def with_cell(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]]) -> T:
+def with_cell[T](hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]]) -> T:
     """Connect to a cell, and run a function with it.
 
     Args:

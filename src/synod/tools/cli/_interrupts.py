@@ -4,15 +4,13 @@ import asyncio
 import signal
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from synod.runtime.platform import add_signal_handler, signals
 from synod.tools.common import not_ignored
 
-T = TypeVar("T")
 
-
-def run(work: Coroutine[Any, Any, T]) -> T:
+def run[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine; SIGTERM and SIGHUP cancel it as Ctrl-C does, so that it releases its locks and session.
 
     Raises:

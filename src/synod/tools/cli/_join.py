@@ -2,12 +2,13 @@
 
 import os
 from collections.abc import Callable
+from typing import Any
 
 import click
 
 from synod.base import ConfigError, UserError
 
-from ._options import F, option
+from ._options import option
 
 
 def _check_directory(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
@@ -16,7 +17,7 @@ def _check_directory(_context: click.Context, _parameter: click.Parameter, value
     return value
 
 
-def join_options(command: F) -> F:
+def join_options[F: Callable[..., Any]](command: F) -> F:
     """Declare `--join`, `--backups` and `--restore`."""
     declarations: tuple[Callable[[F], F], ...] = (
         option(

@@ -5,7 +5,7 @@ import os
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from synod.client import Cell
     from synod.framework.settings import Editor, Version
 
-T = TypeVar("T")
 
 _FILE_BYTES_MAX = 4 * MIB
 """A version has at most 1 MiB. Its file may be indented, or saved as UTF-16."""
@@ -206,7 +205,7 @@ def _scope_warning(environment: str, running: set[str]) -> str:
     return ""
 
 
-def _with_editor(
+def _with_editor[T](
     hosts: str, timeout: float, path: str, work: Callable[[Editor], Awaitable[T]], *, environment: str | None = None
 ) -> T:
     """Call a function with an editor whose versions a running instance tries. `environment` is the `--env` of a change."""

@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import SECOND, Clock, Micros, SynodError
 from synod.runtime.libraries import PYTHON, require
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from ._processes import Process
     from ._world import World
 
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 TURN: Final = 30
 """Maximum duration of a turn of a process, in microseconds."""
@@ -44,7 +42,7 @@ class ProcessKilled(BaseException):
     """Unwinds a dead process's coroutines. Unlike `close`, it can be thrown again if a `finally` block awaits."""
 
 
-class SimulatedTask(asyncio.Task[T]):
+class SimulatedTask[T](asyncio.Task[T]):
     """A task whose position in a set does not depend on its memory address."""
 
     def __init__(self, coro: Coroutine[Any, Any, T], *, loop: SimulatedLoop, **options: Any) -> None:  # noqa: ANN401 -- as asyncio has it
@@ -55,7 +53,7 @@ class SimulatedTask(asyncio.Task[T]):
         return self._number
 
 
-class SimulatedFuture(asyncio.Future[T]):
+class SimulatedFuture[T](asyncio.Future[T]):
     """A future whose position in a set does not depend on its memory address."""
 
     def __init__(self, *, loop: SimulatedLoop) -> None:
@@ -198,7 +196,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         """When the process is gone."""
         return self._dead
 
-    def call_soon(
+    def call_soon[*Ts](
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
         """See `asyncio`."""
@@ -210,13 +208,13 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
 
     call_soon_threadsafe = call_soon
 
-    def call_later(
+    def call_later[*Ts](
         self, delay: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.TimerHandle:
         """See `asyncio`."""
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
-    def call_at(
+    def call_at[*Ts](
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.TimerHandle:
         """See `asyncio`."""
@@ -250,7 +248,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         if not self._dead and isinstance(error, Exception) and not isinstance(error, SynodError):
             self._world.report(f"process {self._process.name}: {context.get('message')}: {error!r}")
 
-    def run_in_executor(self, executor: object, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:  # noqa: ARG002 -- as asyncio has it
+    def run_in_executor[*Ts, T](self, executor: object, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:  # noqa: ARG002 -- as asyncio has it
         """Run a function in a simulated thread of its own, whatever the executor."""
         result = self.create_future()
         if not self._dead:

@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Awaitable, Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from synod.admin import REQUEST_ERRORS, AsyncAdminClient, MemberEntry, ReplicaStatus
 from synod.base import InlineTable, SynodError, format_toml, host_of
@@ -25,8 +25,6 @@ from synod.tools.torment import _clocks, _launch, _power_cut
 
 from ._certificates import SUBJECT, Certificates
 from ._network import Network
-
-T = TypeVar("T")
 
 STATUS_S: Final = 1.0
 OPERATE_S: Final = 5.0
@@ -463,7 +461,7 @@ class Replicas:
         self._mounted.clear()
 
 
-async def _attempt(request: Awaitable[T], seconds: float = STATUS_S) -> T | None:
+async def _attempt[T](request: Awaitable[T], seconds: float = STATUS_S) -> T | None:
     """Return the result of a request to an admin port; None if it fails, is refused or takes too long."""
     with contextlib.suppress(*REQUEST_ERRORS, SynodError):  # includes TimeoutError
         async with asyncio.timeout(seconds):

@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from synod.base import LockLost, NoNode, NotApplied, OutcomeUnknown, SynodError
 from synod.client import EVENT_NONE, Cell, Stat, WatcherEvent, connect
@@ -15,8 +15,6 @@ from synod.client.recipes import Counter
 from synod.wire import GetData, Reader, take_data
 
 from ._history import History
-
-T = TypeVar("T")
 
 SESSION_TIMEOUT_MS: Final = 2_000
 REQUEST_S: Final = 4.0
@@ -71,7 +69,7 @@ class Worker:
         self.told += 1
         return f"{self.number}-{self.told}"
 
-    async def attempt(
+    async def attempt[T](
         self,
         op: str,
         key: str,

@@ -18,13 +18,11 @@ import contextlib
 import math
 from collections.abc import Callable, Coroutine, Hashable
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from synod.framework.distributed_system.requests import RequestDeadline
 
-T = TypeVar("T")
-
-OrdinaryRead = Callable[[RequestDeadline], Coroutine[Any, Any, T]]
+type OrdinaryRead[T] = Callable[[RequestDeadline], Coroutine[Any, Any, T]]
 
 
 LATE_S: Final = 0.1

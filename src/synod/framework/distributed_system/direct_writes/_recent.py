@@ -1,13 +1,11 @@
 """A table of hints that expire."""
 
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 _ENTRIES_MAX: Final = 4096  # more keys than one process writes while a hint lasts
 
 
-class Recent(Generic[T]):
+class Recent[T]:
     """Keeps each value for some seconds. A table starts again empty if it is full, or if all its values have expired."""
 
     def __init__(self, seconds: float) -> None:

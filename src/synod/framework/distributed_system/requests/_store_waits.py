@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from synod.base import OutcomeUnknown
 from synod.client import Unavailable
@@ -10,10 +9,8 @@ from synod.framework.distributed_system.direct_writes import UNCONFIRMED
 
 from ._dispatch import RequestDeadline
 
-T = TypeVar("T")
 
-
-async def loaded(loading: Awaitable[T], name: str, deadline: RequestDeadline) -> T:
+async def loaded[T](loading: Awaitable[T], name: str, deadline: RequestDeadline) -> T:
     """Wait for the state of a key, and raise `Unavailable` at the caller's deadline."""
     if deadline.seconds is None:
         return await loading
@@ -26,7 +23,7 @@ async def loaded(loading: Awaitable[T], name: str, deadline: RequestDeadline) ->
         ) from None
 
 
-async def confirmed(saving: Awaitable[T], deadline: RequestDeadline) -> T:
+async def confirmed[T](saving: Awaitable[T], deadline: RequestDeadline) -> T:
     """Wait for a write that may have been sent, and raise `OutcomeUnknown` at the caller's deadline."""
     if (seconds := deadline.step_s) is None:
         return await saving

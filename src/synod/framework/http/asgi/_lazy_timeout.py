@@ -10,15 +10,13 @@ A keyed write takes the first step itself, which saves a coroutine for each mess
 import asyncio
 import types
 from collections.abc import Awaitable, Generator
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 DONE: Final = object()
 """The default for `next(steps, DONE)`, which tells that an operation without a result has finished."""
 
 
-async def lazy_timeout(seconds: float, work: Awaitable[T]) -> T:
+async def lazy_timeout[T](seconds: float, work: Awaitable[T]) -> T:
     """Await `work` for at most `seconds`.
 
     Raises:
@@ -33,7 +31,7 @@ async def lazy_timeout(seconds: float, work: Awaitable[T]) -> T:
     return await finish_within(seconds, steps, waits_for)  # type: ignore[no-any-return]  # the result of `work`
 
 
-async def awaited(work: Awaitable[T]) -> T:
+async def awaited[T](work: Awaitable[T]) -> T:
     """Turn an awaitable into a coroutine. Others, such as Granian's, need not have `send` and `throw`."""
     return await work
 

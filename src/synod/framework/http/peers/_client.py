@@ -20,15 +20,13 @@ import ssl
 from collections.abc import AsyncIterable, Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from synod.base import BadArguments, is_loopback, split_address
 from synod.formats.services import Instance
 from synod.runtime.platform import detect_dead_peer
 
 from ._connection import Broken, Connection, NotSent, PeerResponse
-
-P = TypeVar("P", bound=asyncio.Protocol)
 
 LOCAL_RESOURCE_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
 """Errors of this machine, which has no file descriptor, memory or port left. They tell nothing about the instance."""
@@ -202,7 +200,9 @@ def _target_of(peer: Peer) -> _Target:
     return target
 
 
-async def connect(peer: Peer, make: Callable[[], P], seconds: float, target: _Target | None = None) -> P:
+async def connect[P: asyncio.Protocol](
+    peer: Peer, make: Callable[[], P], seconds: float, target: _Target | None = None
+) -> P:
     """Open a connection to a peer's internal port, and return its protocol.
 
     Raises:

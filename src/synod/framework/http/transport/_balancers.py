@@ -1,7 +1,6 @@
 """Creates a balancer for each registered service that a client calls, and keeps it up to date through `Discovery`."""
 
 import asyncio
-from typing import TypeVar
 
 from synod.base import BadArguments, NoNode
 from synod.client import Cell, Unavailable
@@ -12,10 +11,8 @@ from synod.framework.picking import PolicyChoice, make_balancer, now_micros
 
 from ._discovery import Discovery
 
-T = TypeVar("T")
 
-
-async def result_of_lookup(lookup: asyncio.Task[T]) -> T:
+async def result_of_lookup[T](lookup: asyncio.Task[T]) -> T:
     """Wait for a task that other callers may wait for as well.
 
     Raises:

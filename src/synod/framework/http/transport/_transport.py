@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import cache
 from http import HTTPStatus
 from types import ModuleType, TracebackType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from synod.base import Micros, SynodError, UserError, hook
 from synod.client import Cell
@@ -47,7 +47,6 @@ if TYPE_CHECKING:
 else:
     _Base = object  # both libraries take any object with these methods; for others see `Transport.__new__`
 
-T = TypeVar("T")
 
 LOCATIONS: Final = ("location", "content-location")
 """Headers of a response that contain a URL [Apache's ProxyPassReverse]."""
@@ -328,7 +327,7 @@ class Transport(_Base):
             self._is_traced = isinstance(self._inner, self._http.AsyncHTTPTransport)
         self._is_library_open = False
 
-    async def _look_up(self, service: str, request: Any, find: Callable[[str], Awaitable[T]]) -> T:  # noqa: ANN401 - of either library
+    async def _look_up[T](self, service: str, request: Any, find: Callable[[str], Awaitable[T]]) -> T:  # noqa: ANN401 - of either library
         seconds = request.extensions.get("timeout", {}).get("connect")
         try:
             async with asyncio.timeout(seconds):  # the lookup itself continues, for the next request

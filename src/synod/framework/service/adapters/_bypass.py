@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextvars import Context, ContextVar, copy_context
 from io import BytesIO
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 from wsgiref.types import WSGIEnvironment
 
 from synod.framework.http.asgi import App, Message, Receive, Scope, Send
@@ -24,8 +24,6 @@ from synod.framework.service.saving import current_response
 from synod.framework.state.saves import Saves
 
 from ._shared import is_restart
-
-T = TypeVar("T")
 
 APP_IN_SCOPE: Final = "synod.app"
 """What the service calls in place of its application."""
@@ -80,7 +78,7 @@ def mark_asgi(call: Any) -> Any:  # noqa: ANN401 -- the `__call__` of a framewor
     return marked
 
 
-class Response(NamedTuple, Generic[T]):
+class Response[T](NamedTuple):
     """A response, with the framework's object for it. That is None if the service has made the response.
 
     `error` is the reason for a 500 of the service, such as a record that the commit could not save.
@@ -99,7 +97,7 @@ class _Attempt(NamedTuple):
     outcome: Future[Response[Any]]
 
 
-class Detour(Generic[T]):
+class Detour[T]:
     """One request of a test client on its way through a service."""
 
     def __init__(self, service: TableService, scope: Scope, body: bytes) -> None:
@@ -165,7 +163,7 @@ class Detour(Generic[T]):
         return Response(start["status"], headers, body, error=error)
 
 
-def wsgi_detour(service: TableService, environ: WSGIEnvironment, view: Callable[[Any], Response[T]]) -> Response[T]:
+def wsgi_detour[T](service: TableService, environ: WSGIEnvironment, view: Callable[[Any], Response[T]]) -> Response[T]:
     """Take the request of a WSGI test client through a service. `view` gets a new environment for each attempt."""
     body = environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))
     root, path = (environ.get(name, "").encode("latin-1") for name in ("SCRIPT_NAME", "PATH_INFO"))

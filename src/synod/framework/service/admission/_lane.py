@@ -7,7 +7,7 @@ gets about a second of work (`RESERVE_S`).
 
 import math
 from collections.abc import Iterable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from synod.formats.services import Bottleneck
 
@@ -20,8 +20,6 @@ QUICK_QUEUE_S: Final = 0.1
 
 RESERVE_S: Final = 1.0
 """Until callers give up in the lane, the pool's queue gets work for so long. That keeps its threads busy while the loop is blocked."""
-
-T = TypeVar("T")
 
 
 class Threads(Protocol):
@@ -40,7 +38,7 @@ class Threads(Protocol):
         """The tasks or the futures for which it works now."""
 
 
-class Lane(Generic[T]):
+class Lane[T]:
     """The running and the waiting requests of some routes.
 
     Args:

@@ -17,16 +17,14 @@ Routes whose work is in threads, as in Flask and Django, get equal numbers of fr
 """
 
 from collections import OrderedDict
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 PASSES: Final = 50
 """How many free turns go to the newest requests after the oldest caller has given up. A caller that stays the oldest
 for longer has outwaited the others, and is served."""
 
-T = TypeVar("T")
 
-
-class Queue(Generic[T]):
+class Queue[T]:
     """The requests that wait for the same thing.
 
     Attributes:

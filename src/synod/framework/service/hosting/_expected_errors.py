@@ -9,15 +9,13 @@ level is INFO if a request with `busy="replace"` caused the cancellation, and WA
 """
 
 import logging
-from typing import Final, TypeVar
-
-E = TypeVar("E", bound=Exception)
+from typing import Final
 
 _MARK: Final = "_synod_expected"
 _SERVER_LOGGERS: Final = ("uvicorn.error", "hypercorn.error", "_granian", "_granian.utils", "daphne.server")
 
 
-def expected(error: E) -> E:
+def expected[E: Exception](error: E) -> E:
     """Mark an exception that is raised only to make the server close the connection, and return it."""
     setattr(error, _MARK, True)
     for name in _SERVER_LOGGERS:

@@ -16,11 +16,11 @@ import logging
 import sys
 from collections.abc import AsyncGenerator, Callable
 from types import AsyncGeneratorType, GeneratorType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from synod.framework.runs import CURRENT_RUN
 
-_Stream: TypeAlias = "AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]"
+type _Stream = "AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]"
 
 CLOSE_S: Final = 5.0
 """Maximum time that a running `finally` gets after its run is cancelled. It may be saving the streamed data."""

@@ -8,15 +8,12 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from synod.base import UserError
 from synod.framework.http.asgi import App, Problem, Receive, Scope, Send
 from synod.framework.service.hosting import on_loop
 
 from ._lifecycle import InstanceLifecycle
-
-T = TypeVar("T")
 
 
 class WebSocketStart:
@@ -49,7 +46,7 @@ class WebSocketStart:
         return _call_on(loop, app, scope, partial(_call_on, own, receive), partial(_call_on, own, send))
 
 
-async def _call_on(loop: asyncio.AbstractEventLoop, function: Callable[..., Awaitable[T]], *arguments: object) -> T:
+async def _call_on[T](loop: asyncio.AbstractEventLoop, function: Callable[..., Awaitable[T]], *arguments: object) -> T:
     async def call() -> T:
         return await function(*arguments)
 

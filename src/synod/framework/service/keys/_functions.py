@@ -13,7 +13,7 @@ import functools
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
-from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Final, Protocol, overload
 from weakref import WeakKeyDictionary
 
 from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
@@ -38,9 +38,6 @@ from ._slash_spellings import SlashSpellings
 from .retries import CHANGED, current_calls
 from .transactions import Savepoint, current_savepoint
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 _spellings: Final[WeakKeyDictionary[CallServer, SlashSpellings]] = WeakKeyDictionary()
 
 
@@ -52,7 +49,7 @@ class CallServer(FunctionHost, Protocol):
         ...
 
 
-class KeyedFunction(Generic[P, R]):
+class KeyedFunction[**P, R]:
     """A function whose calls run one at a time for each key, in the instance that owns the key.
 
     Create one with the decorator `Service.writes`. Its arguments and result travel as JSON, and are converted by
@@ -366,10 +363,10 @@ class FunctionDecorator(Protocol):
     """What `Service.writes` returns."""
 
     @overload
-    def __call__(self, function: Callable[P, Awaitable[R]], /) -> KeyedFunction[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, Awaitable[R]], /) -> KeyedFunction[P, R]: ...
 
     @overload
-    def __call__(self, function: Callable[P, R], /) -> KeyedFunction[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R], /) -> KeyedFunction[P, R]: ...
 
 
 def new_call(path: str, headers: Headers, body: bytes, chain: tuple[str, ...], receive: Receive) -> Write:

@@ -5,7 +5,7 @@ import json
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote
 
 from synod.base import UserError
@@ -16,8 +16,6 @@ from synod.framework.state import StateMismatch
 from synod.framework.state.models import as_model
 from synod.framework.state.queries import Query, ViewSpec, is_long
 from synod.runtime.must_await import must_await
-
-T = TypeVar("T")
 
 _log = logging.getLogger("synod.state")
 
@@ -31,7 +29,7 @@ and then a sample. The step is a prime, so that the sample reaches every positio
 
 
 @dataclass
-class Page(Generic[T]):
+class Page[T]:
     """One page of a list, from `View.find`.
 
     Attributes:
@@ -46,7 +44,7 @@ class Page(Generic[T]):
     skipped: list[str]
 
 
-class View(Generic[T]):
+class View[T]:
     """Filters, sorts and counts the keys of one template. Create it with `Service.view`.
 
     A result includes every write that was acknowledged before the call. A query raises `UserError` if the calling

@@ -3,7 +3,6 @@
 import difflib
 import logging
 from collections.abc import Mapping
-from typing import TypeAlias
 
 from synod.base import UserError
 from synod.formats.services import OTHER
@@ -12,7 +11,7 @@ from ._decorators import Keyed
 from ._key_table import KeyTable
 from ._route_names import RouteNames
 
-Concurrency: TypeAlias = int | dict[str, int] | None
+type Concurrency = int | dict[str, int] | None
 
 _log = logging.getLogger("synod.service")
 

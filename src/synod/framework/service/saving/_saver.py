@@ -1,15 +1,13 @@
 """What the loop of a write asks of the code that loads and saves around a handler."""
 
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from synod.framework.http.asgi import Send
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.transactions import Attempt
 
-A = TypeVar("A", bound=Attempt)
 
-
-class Saver(Protocol[A]):
+class Saver[A: Attempt](Protocol):
     """`TableSaver`, or the saver of `framework.service.keys`. Without an attempt, the handler is no transaction, and runs once."""
 
     def new_attempt(self, write: Write) -> A:

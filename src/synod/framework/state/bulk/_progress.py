@@ -3,11 +3,9 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Collection
-from typing import Final, TypeVar
+from typing import Final
 
 from ._rows import PAGE_ROWS
-
-T = TypeVar("T")
 
 REPORT_S: Final = 5.0
 """Minimum time between two reports, and before the first, so that a short command stays silent."""
@@ -37,7 +35,7 @@ class Progress:
 
         return advance
 
-    async def each(self, what: str, items: Collection[T]) -> AsyncIterator[T]:
+    async def each[T](self, what: str, items: Collection[T]) -> AsyncIterator[T]:
         """Yield items that are in memory, and let the event loop run after every page."""
         advance = self.step(what, len(items))
         for number, item in enumerate(items, start=1):

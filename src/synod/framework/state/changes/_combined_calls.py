@@ -3,15 +3,11 @@
 import asyncio
 import copy
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
 
 from synod.base import SynodError
 
-Request = TypeVar("Request")
-Result = TypeVar("Result")
 
-
-class CombinedCalls(Generic[Request, Result]):
+class CombinedCalls[Request, Result]:
     """Runs one search at a time, for all callers that arrived before it began. So no caller gets an outdated result.
 
     The search runs in the task of its first caller. If that task is canceled, the next caller repeats the search.

@@ -27,7 +27,7 @@ import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from functools import partial
 from itertools import islice
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from synod.client import Cell
 from synod.framework.state.bulk import PAGE_ROWS
@@ -55,9 +55,6 @@ class KeySet(Protocol):
 
     prefix: str
     pattern: re.Pattern[str]
-
-
-View = TypeVar("View", bound=KeySet)
 
 
 class _Unread:
@@ -90,7 +87,7 @@ class _Barrier(NamedTuple):
     needs_whole: bool
 
 
-class CopyFeed(Generic[View]):
+class CopyFeed[View: KeySet]:
     """The states of the keys of some views in the cell. It starts without views. Iterate over `batches` once.
 
     Args:

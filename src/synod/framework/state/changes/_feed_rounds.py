@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from synod.base import NoNode, SessionExpired
 from synod.client import Unavailable
@@ -16,11 +16,8 @@ from ._feed_location import ReadAgain
 OUTAGES: Final = (*waiting.TRANSIENT_ERRORS, SessionExpired, NoNode)
 """Errors that only delay a feed. The directories of a new state are created after its location."""
 
-Request = TypeVar("Request")
-Batch = TypeVar("Batch")
 
-
-class Rounds(Generic[Request]):
+class Rounds[Request]:
     """The loop of one feed, and the callers that wait for its next round. Iterate over `run` once.
 
     Args:
@@ -36,7 +33,7 @@ class Rounds(Generic[Request]):
         self._wakeup = asyncio.Event()
         self._has_ended = False
 
-    async def run(
+    async def run[Batch](
         self,
         read: Callable[[list[Request]], AsyncGenerator[Batch]],
         rest: Callable[[float], Awaitable[None]],

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from synod.framework.state import StateChange
 
@@ -14,8 +14,6 @@ from ._feed_rounds import OUTAGES
 from ._watchers import Watchers
 
 _log = logging.getLogger("synod.state")
-
-Client = TypeVar("Client")
 
 
 class FeedSubscription:
@@ -28,7 +26,7 @@ class FeedSubscription:
         known: the etags at the start.
     """
 
-    def __init__(
+    def __init__[Client](
         self,
         watchers: Watchers,
         connect: Callable[[], contextlib.AbstractAsyncContextManager[Client]],

@@ -7,7 +7,6 @@ happen before the response to any read that the command has affected, so such a 
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TypeVar
 
 from synod.base import SessionExpired
 from synod.client import Unavailable
@@ -17,8 +16,6 @@ from synod.framework.state.cell import REQUEST_S, CellStore
 from synod.framework.state.models import EMPTY
 
 from ._located_store import LocatedStore
-
-T = TypeVar("T")
 
 
 class StateReader:
@@ -43,7 +40,7 @@ class StateReader:
         """Return those of some distinct keys that have a state at one moment, each with that state."""
         return await self._checked_read(keys[0], lambda: self.located.store.read_many(keys)) or []
 
-    async def _checked_read(self, key: str, read: Callable[[], Awaitable[T]]) -> T | None:
+    async def _checked_read[T](self, key: str, read: Callable[[], Awaitable[T]]) -> T | None:
         """Return the result of a read, or None if the service has never started. `key` is for errors."""
         if isinstance(self.located.store, CellStore):
             while (events := self._events) == self._checked or await self._check_and_watch(key):

@@ -16,7 +16,7 @@ import contextlib
 import copy
 import json
 from decimal import Decimal
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from synod.base import UserError
 from synod.framework.conversion import DumpedModel, Mismatch, check_constraints, checked_dump, dump, is_model, load
@@ -28,8 +28,6 @@ from ._erasures import Erasures
 from ._unknown_fields import stored_names, with_unknown_fields
 from ._untouched import Origin, with_untouched
 from ._warnings import warn_once
-
-T = TypeVar("T")
 
 _CHANGED_TWICE = (
     "this request also changed the field through the dict or another model. Use only one of them, or call "
@@ -44,7 +42,7 @@ def check_model(model: object) -> None:
         raise UserError(f"the class of a state must be a dataclass or a model of pydantic 2, got {got}")
 
 
-def as_model(key: str, data: dict[str, Any], model: type[T]) -> T:
+def as_model[T](key: str, data: dict[str, Any], model: type[T]) -> T:
     """Return a copy of a state as a model.
 
     Raises:
@@ -59,7 +57,7 @@ def as_model(key: str, data: dict[str, Any], model: type[T]) -> T:
     return value
 
 
-def _load(key: str, data: dict[str, Any], model: type[T]) -> T:
+def _load[T](key: str, data: dict[str, Any], model: type[T]) -> T:
     try:
         value: T = load(data, model)
     except Mismatch as error:

@@ -1,12 +1,10 @@
 """One request's copy of a stored JSON object, which its code reads and changes as a dict, as models, or as both."""
 
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ._encoding import decode, encode_and_copy, to_text
 from ._native_view import NativeView
 from ._typed import ModelView, check_model
-
-T = TypeVar("T")
 
 
 class WorkingCopy:
@@ -40,7 +38,7 @@ class WorkingCopy:
             self._flush()
         return self._data
 
-    def model(self, model: type[T]) -> T:
+    def model[T](self, model: type[T]) -> T:
         """Return the state as a model, with the request's changes so far."""
         check_model(model)
         if self._native is None and not self._views:

@@ -15,7 +15,7 @@ import asyncio
 import copy
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from synod.base import SynodError
 
@@ -23,18 +23,15 @@ from ._postgres_pool import RejectedStatement
 
 MEMBERS_MAX: Final = 64
 
-Wanted = TypeVar("Wanted")
-Result = TypeVar("Result")
 
-
-class _Batch(Generic[Wanted, Result]):
+class _Batch[Wanted, Result]:
     def __init__(self) -> None:
         self.wanted: list[Wanted] = []
         self.waiters = 0
         self.statement: asyncio.Task[Sequence[Result] | SynodError] | None = None
 
 
-class ReadBatches(Generic[Wanted, Result]):
+class ReadBatches[Wanted, Result]:
     """Reads of one kind.
 
     Args:

@@ -5,7 +5,7 @@ import contextlib
 import itertools
 import logging
 from collections.abc import AsyncIterator, Awaitable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from synod.base import NotApplied, SynodError, UserError
 from synod.client import Cell, Unavailable
@@ -35,7 +35,6 @@ _CLEANUPS_PER_INDEX_CHECK: Final = 120
 _SHARED_KEYS_MAX: Final = 16
 """A read of more keys has its own statement, so that it delays no other read."""
 
-T = TypeVar("T")
 
 _Found = tuple[bytes, bytes] | None
 """The state and the write id of a key, unless it is absent."""
@@ -173,7 +172,7 @@ class PostgresStore:
         )
 
 
-async def _explained(what: str, read: Awaitable[T]) -> T:
+async def _explained[T](what: str, read: Awaitable[T]) -> T:
     """Name the caller's own data in an error. The other keys of a shared statement may be secret."""
     try:
         return await read

@@ -5,7 +5,7 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from synod.framework.state.changes import Page
 
@@ -20,8 +20,6 @@ _SLOW_S: Final = 0.01
 _SLICE_S: Final = 0.003
 _SLICE_BYTES: Final = 25_000
 """A page is applied in slices of about this size, and requests run after about this time."""
-
-T = TypeVar("T")
 
 
 class LockedTables:
@@ -56,7 +54,7 @@ class LockedTables:
                 await asyncio.sleep(0)  # lets requests run
                 until = now() + _SLICE_S
 
-    async def scan(self, function: Callable[[ViewSpec], T], spec: ViewSpec) -> T:
+    async def scan[T](self, function: Callable[[ViewSpec], T], spec: ViewSpec) -> T:
         """Call a method of the tables that goes through all rows of a view."""
         return function(spec) if self._tables.is_small(spec) else await self._in_thread(function, spec)
 
@@ -73,7 +71,7 @@ class LockedTables:
         query.is_slow = time.thread_time() - began > _SLOW_S
         return rows
 
-    async def _in_thread(self, function: Callable[..., T], *arguments: object) -> T:
+    async def _in_thread[T](self, function: Callable[..., T], *arguments: object) -> T:
         work = asyncio.wrap_future(self._thread.submit(function, *arguments))
         self._work = work
         return await asyncio.shield(work)

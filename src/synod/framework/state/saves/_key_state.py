@@ -1,7 +1,7 @@
 """The state of one key during one request, and `synod.state()`, which returns it to the handler."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from synod.base import UserError
 from synod.framework.runs import is_creation_key, run_if_any
@@ -10,8 +10,6 @@ from synod.framework.state.commit import Entry
 from synod.framework.state.models import EMPTY, WorkingCopy
 
 from ._saves import CURRENT_SAVES, Saves, saves_of_write
-
-T = TypeVar("T")
 
 
 class KeyState:
@@ -86,8 +84,8 @@ def saves_of(key: str, loaded: Entry | bytes) -> Saves:
 @overload
 def state() -> dict[str, Any]: ...
 @overload
-def state(model: type[T]) -> T: ...
-def state(model: type[T] | None = None) -> T | dict[str, Any]:
+def state[T](model: type[T]) -> T: ...
+def state[T](model: type[T] | None = None) -> T | dict[str, Any]:
     """Return the stored data of the current request's key. It is `{}` for a new key.
 
     In a write, change the dict in place. The changes are saved before the response is sent, unless the status is 400 or

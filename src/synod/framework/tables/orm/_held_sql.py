@@ -38,14 +38,12 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import Context, ContextVar, copy_context
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from synod.framework._loops import running_loop
 
 from ._held_transaction import HeldTransaction, Twin
 from ._statements import Write, check_constraints, is_deadlock, write_of
-
-T = TypeVar("T")
 
 Hook = Callable[[], object]
 
@@ -153,7 +151,7 @@ class HeldSql:
     # The patches call the public methods of this section and the next two, in the application's threads. A parameter such
     # as `execute` or `commit` is Django's original method.
 
-    def execute(self, cursor: Any, sql: object, execute: Callable[[], T]) -> T:
+    def execute[T](self, cursor: Any, sql: object, execute: Callable[[], T]) -> T:
         """Run a statement of the application."""
         connection = cursor.db
         if not self.is_open and connection not in self._blocks:
@@ -177,7 +175,7 @@ class HeldSql:
                 raise
         return self._escape_and_repeat(cursor, execute)
 
-    def _execute_in_autocommit_mode(self, cursor: Any, write: Write | None, execute: Callable[[], T]) -> T:
+    def _execute_in_autocommit_mode[T](self, cursor: Any, write: Write | None, execute: Callable[[], T]) -> T:
         """Run a statement in the held transaction, which the first write begins. Without one, just run the statement."""
         connection = cursor.db
         with self._lock:
@@ -207,7 +205,7 @@ class HeldSql:
         if write is not None:
             block.writes.add(write)
 
-    def _escape_and_repeat(self, cursor: Any, execute: Callable[[], T]) -> T:
+    def _escape_and_repeat[T](self, cursor: Any, execute: Callable[[], T]) -> T:
         """Resolve a deadlock: commit the held writes, which releases their locks, and run the failed statement again."""
         with self._lock:
             self._escape()

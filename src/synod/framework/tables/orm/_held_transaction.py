@@ -11,12 +11,10 @@ import copy
 import threading
 from collections import deque
 from collections.abc import Callable, Collection
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ._sqlite import keeping_sequences
 from ._statements import Write, check_constraints
-
-T = TypeVar("T")
 
 _HELD: Final = "synod_held"
 """The attribute of a connection whose driver's connection has a held transaction."""
@@ -99,7 +97,7 @@ class HeldTransaction:
         if cursor.db.connection is not self._twin.connection.connection:
             cursor.cursor = self._twin.connection.create_cursor(getattr(cursor.cursor, "name", None))
 
-    def run_alone(self, execute: Callable[[], T], write: Write | None) -> T:
+    def run_alone[T](self, execute: Callable[[], T], write: Write | None) -> T:
         """Run a statement as in autocommit mode: if it fails, the earlier statements stay."""
         if write is None and self.vendor != "postgresql":  # there, any error aborts the transaction
             return execute()

@@ -28,7 +28,7 @@ import functools
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from synod.base import UserError
 from synod.framework.conversion import is_model
@@ -39,8 +39,6 @@ from ._collections import MERGE_BY_TYPE, Merge, changed_keys, entries_of, loose_
 from ._copies import Copies
 from ._reservation import Reservation
 from ._snapshot import Change, Contents, Snapshot, is_same, write_contents
-
-T = TypeVar("T")
 
 _log = logging.getLogger("synod.state")
 
@@ -124,7 +122,7 @@ class Arguments:
             self._reservation.release()
             self._reservation = None
 
-    def original(self, value: T) -> T:
+    def original[T](self, value: T) -> T:
         """Return the caller's object for one that an attempt has got."""
         return value if self._copies is None else cast("T", self._copies.original(value))
 

@@ -13,9 +13,7 @@ import asyncio
 import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
-from typing import Final, Generic, NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import Final, NamedTuple
 
 DURATIONS_KEPT: Final = 8
 
@@ -46,7 +44,7 @@ class Patience(NamedTuple):
 UNLIMITED: Final = Patience(0.0, math.inf)
 
 
-class Line(Generic[T]):
+class Line[T]:
     """Tasks that wait for an item."""
 
     def __init__(self) -> None:
