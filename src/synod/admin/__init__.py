@@ -8,13 +8,12 @@ _client       the operations of the admin port
 findings      what is wrong with a cell; importing this package does not load it
 """
 
-from typing import TYPE_CHECKING
-
-from ._endpoint import REFUSALS, RefusedByCell, ReplicaEndpoint
-from ._probe import LOOPBACK, ONLY_TLS, Exchange, Failure, Probe, probe, read_response, why_closed
-from ._silence import HANGS_MS, silence_ms, silent_members
-from ._sites import site_age, site_state, sites_of
-from ._status import (
+lazy from ._client import REQUEST_ERRORS, AdminClient, AdminResponse, AsyncAdminClient, NotLeader
+lazy from ._endpoint import REFUSALS, RefusedByCell, ReplicaEndpoint
+lazy from ._probe import LOOPBACK, ONLY_TLS, Exchange, Failure, Probe, probe, read_response, why_closed
+lazy from ._silence import HANGS_MS, silence_ms, silent_members
+lazy from ._sites import site_age, site_state, sites_of
+lazy from ._status import (
     AtSiteStatus,
     ChangedMembers,
     CoreStatus,
@@ -32,20 +31,7 @@ from ._status import (
     SyncSummary,
     TlsStatus,
 )
-from ._validation import ReplicaTooOld
-
-if TYPE_CHECKING:
-    from ._client import REQUEST_ERRORS, AdminClient, AdminResponse, AsyncAdminClient, NotLeader
-else:
-
-    def __getattr__(name: str) -> object:
-        """Load the HTTP clients on first use. Most commands need only the probe, and `http.client` is slow to import."""
-        if name not in __all__:
-            raise AttributeError(f"module 'synod.admin' has no attribute {name!r}")
-        from synod.admin import _client
-
-        return getattr(_client, name)
-
+lazy from ._validation import ReplicaTooOld
 
 __all__ = [
     "HANGS_MS",

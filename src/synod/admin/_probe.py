@@ -16,6 +16,7 @@ from typing import Final, Literal
 
 from synod.base import Address, is_ip_address
 from synod.runtime.platform import error_text, in_dialing_order
+lazy from synod.certs import explain
 
 from ._status import ReplicaStatus
 from ._validation import ReplicaTooOld, validated_status
@@ -163,8 +164,6 @@ def _failed(exchange: Exchange, error: OSError) -> Probe:
     if isinstance(error, TimeoutError):
         return Probe(address, None, "hung" if exchange.is_connected else "timeout", "no response")
     if exchange.is_connected and exchange.tls is not None:
-        from synod.certs import explain  # only here: most commands use no TLS
-
         return Probe(address, None, "tls", explain(error, peer="the replica"))
     is_refused = exchange.is_connected or isinstance(error, ConnectionRefusedError)
     return Probe(address, None, "refused" if is_refused else "timeout", error_text(error))

@@ -5,9 +5,9 @@ This package imports no other part of synod and does no I/O. Start with `_types`
 Only the exceptions are public API. The other exports, and those of `_internal`, serve synod's own packages.
 """
 
-from ._address import Address, host_of, is_host, is_ip_address, is_loopback, parse_address, split_address
-from ._change import is_change
-from ._configuration import (
+lazy from ._address import Address, host_of, is_host, is_ip_address, is_loopback, parse_address, split_address
+lazy from ._change import is_change
+lazy from ._configuration import (
     BY_CLOCK,
     CELL_ID_DIGITS,
     MOVE_LEVEL,
@@ -18,8 +18,8 @@ from ._configuration import (
     Member,
     Role,
 )
-from ._core import is_compiled
-from ._errors import (
+lazy from ._core import is_compiled
+lazy from ._errors import (
     AuthFailed,
     BadArguments,
     BadVersion,
@@ -61,9 +61,9 @@ from ._errors import (
     error_for_code,
     refuse_without_checks,
 )
-from ._invariant import invariant
-from ._mutex import call_locked
-from ._paths import (
+lazy from ._invariant import invariant
+lazy from ._mutex import call_locked
+lazy from ._paths import (
     CALLERS_PATH,
     DRAINS_PATH,
     INSTANCE_REPORT_PREFIX,
@@ -78,10 +78,10 @@ from ._paths import (
     STATE_PATH,
     state_znode_name,
 )
-from ._telemetry import Attributes, Hook, Sink, Span, hook, measure, span
-from ._text import counted, printable, read_json, shortened, text_of
-from ._toml import Commented, InlineTable, format_toml, parse_toml
-from ._types import (
+lazy from ._telemetry import Attributes, Hook, Sink, Span, hook, measure, span
+lazy from ._text import counted, printable, read_json, shortened, text_of
+lazy from ._toml import Commented, InlineTable, format_toml, parse_toml
+lazy from ._types import (
     BALLOT_ZERO,
     MILLISECOND,
     REPLICA_ID_MAX,

@@ -7,6 +7,7 @@ only what a config contains: scalars, lists of scalars, and one level of tables.
 import json
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
+lazy import tomllib
 
 
 def parse_toml(text: str, *, parse_float: Callable[[str], Any] = float) -> dict[str, Any]:
@@ -15,8 +16,6 @@ def parse_toml(text: str, *, parse_float: Callable[[str], Any] = float) -> dict[
     Raises:
         ValueError: the text is not TOML, is nested too deeply, or has an integer of thousands of digits.
     """
-    import tomllib  # only here: most clients have no file
-
     try:
         document = tomllib.loads(text, parse_float=parse_float)
         repr(document)  # messages quote values, and dotted keys can nest more deeply than Python prints

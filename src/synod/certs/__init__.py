@@ -8,9 +8,9 @@ is the directory that `synod init` creates, with a cell's certificate authority 
 Using certificates needs only Python's `ssl`. `issue` and `self_signed` import the `cryptography` package when they are called.
 """
 
-from synod.runtime.durable import inherit, write_file
+lazy from synod.runtime.durable import inherit, write_file
 
-from ._bundle import (
+lazy from ._bundle import (
     BACKUP,
     DATA_DIR,
     HTTP_PORT,
@@ -23,17 +23,17 @@ from ._bundle import (
     unpacked,
     write_user,
 )
-from ._errors import CertError
-from ._explain import explain
-from ._files import add_certificate, closing, read_pem, read_secret
-from ._identity import Files, Identity, demand_host, expires_soon, load, names_of, replica_uri
-from ._issue import Pair, Request, checked_host, checked_name, issue, self_signed
-from ._keyring import OPERATOR_SUBJECT, Keyring, find_keyring, fingerprint_in, require_keyring
-from ._login import client_context, validity_of_login
-from ._pem import Pem, certificates_in, private_key_in, whole_chain
-from ._secret import NEW_CELL_WITHIN_S, SECRET, SECRET_FILE, Secret, is_older, is_superseded, parse_secrets
-from ._site import SiteId, site_in
-from ._subject import subject_in, subject_of
+lazy from ._errors import CertError
+lazy from ._explain import explain
+lazy from ._files import add_certificate, closing, read_pem, read_secret
+lazy from ._identity import Files, Identity, demand_host, expires_soon, load, names_of, replica_uri
+lazy from ._issue import Pair, Request, checked_host, checked_name, issue, self_signed
+lazy from ._keyring import OPERATOR_SUBJECT, Keyring, find_keyring, fingerprint_in, require_keyring
+lazy from ._login import client_context, validity_of_login
+lazy from ._pem import Pem, certificates_in, private_key_in, whole_chain
+lazy from ._secret import NEW_CELL_WITHIN_S, SECRET, SECRET_FILE, Secret, is_older, is_superseded, parse_secrets
+lazy from ._site import SiteId, site_in
+lazy from ._subject import subject_in, subject_of
 
 __all__ = [
     "BACKUP",

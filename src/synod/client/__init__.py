@@ -6,7 +6,7 @@ To follow a request, read `_cell`, `connection/_driver` and `protocol/_session`.
 Every export is public API, and is in the manual. Share a new helper with other packages through `_internal` instead.
 """
 
-from synod.wire import (
+lazy from synod.wire import (
     ACL,
     CREATOR_ACL,
     EVENT_CHILDREN_CHANGED,
@@ -32,22 +32,22 @@ from synod.wire import (
     WatcherEvent,
 )
 
-from ._cell import Cell, SessionInfo
-from ._connect import connect
-from ._errors import Unavailable
-from .blocking._cell import BlockingCell
-from .blocking._claim import BlockingClaim
-from .blocking._limit import BlockingLimit
-from .blocking._lock import BlockingElection, BlockingLock
-from .blocking._process_cell import forget_in_process_cell, process_cell
-from .connection._clock import boot_clock
-from .connection._lease import Lease
-from .limits._limit import Limit
-from .locks._claim import Claim
-from .locks._lock import Election, Lock
-from .znodes._environment import WrongEnvironment
-from .znodes._transaction import Transaction
-from .znodes._watch import Change
+lazy from ._cell import Cell, SessionInfo
+lazy from ._connect import connect
+lazy from ._errors import Unavailable
+lazy from .blocking._cell import BlockingCell
+lazy from .blocking._claim import BlockingClaim
+lazy from .blocking._limit import BlockingLimit
+lazy from .blocking._lock import BlockingElection, BlockingLock
+lazy from .blocking._process_cell import forget_in_process_cell, process_cell
+lazy from .connection._clock import boot_clock
+lazy from .connection._lease import Lease
+lazy from .limits._limit import Limit
+lazy from .locks._claim import Claim
+lazy from .locks._lock import Election, Lock
+lazy from .znodes._environment import WrongEnvironment
+lazy from .znodes._transaction import Transaction
+lazy from .znodes._watch import Change
 
 __all__ = [
     "ACL",

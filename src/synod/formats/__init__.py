@@ -5,14 +5,14 @@ znode, so a `decode` raises nothing but `ValueError`, or returns None where it s
 A record that never leaves one module, such as the ledger of a rate limit, is defined in that module.
 """
 
-from ._failing_loop import FAILING_LOOP_PREFIX, FailingLoop
-from ._fields import NUMBER_MAX, TEXT_CHARS_MAX, compact_json, list_of, number_of, objects_of, read_object, text_of
-from ._origin import Origin
-from ._quota import limits_in
-from ._readable_names import readable_lock_path, readable_state_name, stored_lock_path, stored_name
-from ._sql_tables import FENCED_TABLES, STATE_TABLES, is_synod_table, needs_protection, protect
-from ._times import UnclearTime, is_date_alone, parse_time
-from ._wrong_clock import WRONG_CLOCK_PREFIX, WrongClock
+lazy from ._failing_loop import FAILING_LOOP_PREFIX, FailingLoop
+lazy from ._fields import NUMBER_MAX, TEXT_CHARS_MAX, compact_json, list_of, number_of, objects_of, read_object, text_of
+lazy from ._origin import Origin
+lazy from ._quota import limits_in
+lazy from ._readable_names import readable_lock_path, readable_state_name, stored_lock_path, stored_name
+lazy from ._sql_tables import FENCED_TABLES, STATE_TABLES, is_synod_table, needs_protection, protect
+lazy from ._times import UnclearTime, is_date_alone, parse_time
+lazy from ._wrong_clock import WRONG_CLOCK_PREFIX, WrongClock
 
 __all__ = [
     "FAILING_LOOP_PREFIX",

@@ -12,6 +12,7 @@ used, because it takes that for 14:00:00.3, takes any character for the `T`, and
 import re
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Final
+lazy from zoneinfo import ZoneInfo
 
 _TIME: Final = re.compile(
     r"""
@@ -134,8 +135,6 @@ def _offset(text: str) -> tzinfo:
 
 
 def _zone(name: str) -> tzinfo:
-    from zoneinfo import ZoneInfo  # here, because every client imports this package and must start quickly
-
     if name.upper() in ("UTC", "GMT", "Z"):
         return UTC
     if re.search(r"(GMT|UTC)[+-]0*[1-9]", name, re.IGNORECASE):

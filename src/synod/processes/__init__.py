@@ -11,8 +11,8 @@ instances with `start_group`. The mechanisms depend on the system:
     pass a socket               a descriptor             `socket.share`
 """
 
-from ._child import ChildProcess, stop_all
-from ._native import (
+lazy from ._child import ChildProcess, stop_all
+lazy from ._native import (
     GroupLeader,
     close_channel,
     connect_reader,
@@ -31,8 +31,8 @@ from ._native import (
     watch_parent,
     write_channel,
 )
-from ._parent import dying_with_parent, parent_environment
-from ._reaper import fork_if_init
+lazy from ._parent import dying_with_parent, parent_environment
+lazy from ._reaper import fork_if_init
 
 __all__ = [
     "ChildProcess",

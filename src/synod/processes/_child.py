@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
+lazy import subprocess
 
 from synod.runtime.memory import OomWatch
 from synod.runtime.platform import signals
@@ -44,8 +45,6 @@ class ChildProcess:
         orphan_signal: int = signal.SIGTERM,
         prepare: Callable[[], None] | None = None,
     ) -> None:
-        import subprocess  # only here: every command imports this package, for `watch_parent`
-
         self._log = log
         self._oom_watch = OomWatch()
         self._oom_kill: str | None = None
@@ -116,8 +115,6 @@ class ChildProcess:
 
     def wait_or_kill(self, timeout: float) -> None:
         """Wait for the exit, kill the child after the timeout, and close its pipe."""
-        import subprocess
-
         try:
             self._popen.wait(timeout)
         except subprocess.TimeoutExpired:

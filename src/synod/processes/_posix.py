@@ -9,14 +9,13 @@ import socket
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, TYPE_CHECKING
+from typing import IO
+lazy import asyncio
+lazy import subprocess
+lazy import termios
 
 from ._parent import dying_with_parent, parent_environment
 from ._parent import watch_parent as watch_parent
-
-if TYPE_CHECKING:  # every command imports this module, and most need neither
-    import asyncio
-    import subprocess
 
 assert sys.platform != "win32"
 
@@ -36,8 +35,6 @@ def start_child(
     prepare: Callable[[], None] | None,
 ) -> subprocess.Popen[bytes]:
     """Start the process of a `ChildProcess`."""
-    import subprocess
-
     exit_with_parent = dying_with_parent(orphan_signal)
 
     def before_exec() -> None:
@@ -68,8 +65,6 @@ async def start_group(
     command: Sequence[str], environment: Mapping[str, str], directory: Path | None, descriptors: Sequence[int]
 ) -> GroupLeader:
     """Start a child that leads a group of processes, and inherits the terminal and these sockets and channels."""
-    import asyncio
-
     return await asyncio.create_subprocess_exec(
         *command,
         cwd=directory,
@@ -84,8 +79,6 @@ async def start_group(
 
 async def wait_for_group(leader: GroupLeader) -> int:
     """Wait for the end of a child, kill all that is left of its group, and return the child's exit code."""
-    import asyncio
-
     code = await leader.wait()
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(leader.pid, signal.SIGKILL)
@@ -102,8 +95,6 @@ def _reap(group: int) -> None:
 
 def remember_terminal() -> Callable[[], None]:
     """Return a function that restores the terminal's present modes, such as echo and line editing."""
-    import termios
-
     try:
         modes = termios.tcgetattr(0)
     except termios.error:  # standard input is not a terminal
@@ -178,8 +169,6 @@ def close_channel(channel: int) -> None:
 
 async def connect_reader(sock: socket.socket, protocol: asyncio.Protocol) -> asyncio.BaseTransport:
     """Let a protocol read from one end of a socket pair."""
-    import asyncio
-
     transport, _ = await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sock)
     return transport
 

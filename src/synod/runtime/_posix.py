@@ -10,10 +10,9 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    import asyncio
+from typing import Final
+lazy import asyncio
+lazy import shlex
 
 assert sys.platform != "win32"
 
@@ -204,8 +203,6 @@ def waking_up(interval_s: float) -> Iterator[None]:
 
 def command_line(*words: str) -> str:
     """Quote words so that the user can paste them into a shell."""
-    import shlex
-
     return shlex.join(words)
 
 

@@ -3,6 +3,8 @@
 import errno
 from pathlib import Path
 from typing import Final
+lazy import shutil
+lazy import tempfile
 
 FREE_SPACE: Final = "Free some disk space"
 
@@ -23,9 +25,6 @@ def full_disk_advice(data_dir: Path) -> str:
 
 
 def _is_full(directory: Path) -> bool:
-    import shutil  # both are slow to import, and every command loads this module
-    import tempfile
-
     try:
         total, _, free = shutil.disk_usage(directory)
         if total and free < _FREE_BYTES_MIN:  # some file systems report no sizes

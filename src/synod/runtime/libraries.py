@@ -19,6 +19,7 @@ import logging
 import sys
 from collections.abc import Iterator
 from typing import Any, Final
+lazy from importlib import metadata
 
 from synod.base import UserError
 
@@ -30,8 +31,6 @@ _log = logging.getLogger("synod.libraries")
 
 def unsupported(library: str, part: str) -> UserError:
     """Return the error for a library that lacks a part. `library` is the name by which pip knows it, or `PYTHON`."""
-    from importlib import metadata  # slow to import
-
     if library == PYTHON:
         installed, cure = f"Python {sys.version.split()[0]}", "use an earlier version of Python"
     else:

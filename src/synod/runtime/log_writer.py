@@ -29,13 +29,11 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TextIO
+from typing import Final, TextIO
+lazy import asyncio
 
 from .forks import after_fork_in_child, notice_fork
 from .platform import unbuffered_writer, write_without_blocking
-
-if TYPE_CHECKING:
-    import asyncio
 
 WRITE_S: Final = 0.05
 """How long a caller waits for its line. It is a tenth of the default election timeout."""
@@ -86,8 +84,6 @@ class _LoopDelays:
 
 
 def _running_loop() -> asyncio.AbstractEventLoop | None:
-    import asyncio  # an instance has loaded it, but a short command should not
-
     try:
         return asyncio.get_running_loop()
     except RuntimeError:

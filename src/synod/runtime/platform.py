@@ -28,12 +28,12 @@ import struct
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    import asyncio
-    import threading
-    from concurrent.futures import Future
+from typing import Any, Final
+lazy import asyncio
+lazy import tempfile
+lazy import threading
+lazy from concurrent.futures import Future
+lazy from pathlib import Path
 
 if sys.platform == "win32":
     from . import _windows as _native
@@ -149,9 +149,6 @@ def secret_as_file(text: str) -> Iterator[str]:
             file.flush()
             yield f"/proc/self/fd/{file.fileno()}"
         return
-    import tempfile
-    from pathlib import Path
-
     with tempfile.TemporaryDirectory() as folder:  # with mode 0700
         path = Path(folder, "secret.pem")
         path.write_text(text)  # and close it: Windows cannot open a temporary file twice
@@ -302,8 +299,6 @@ def unix_address(name: str) -> str | None:
     """Return an abstract address on Linux, a path in the user's temporary directory on macOS, and None on Windows."""
     if _IS_LINUX:
         return f"\0{name}"
-    import tempfile
-
     return f"{tempfile.gettempdir()}/{name}" if IS_POSIX else None
 
 
@@ -485,9 +480,6 @@ def claim_name(name: str) -> Callable[[], None] | None:
                 return None
             raise
         return claim.close
-    import tempfile
-    from pathlib import Path
-
     fd = os.open(Path(tempfile.gettempdir(), f"{name}.lock"), os.O_CREAT | os.O_RDWR, 0o600)
     try:
         lock_file(fd, shared=False)
@@ -503,9 +495,6 @@ def open_file_of_account(name: str) -> int:
     Raises:
         OSError: the file cannot be created, or another account has put it there.
     """
-    import tempfile
-    from pathlib import Path
-
     path = Path(tempfile.gettempdir(), f"{name}-{user_name()}")
     fd = os.open(path, os.O_CREAT | os.O_RDWR | getattr(os, "O_NOFOLLOW", 0), 0o600)
     if IS_POSIX and not owns(os.fstat(fd))[0]:

@@ -13,15 +13,15 @@ with `_host`. From the outside in:
 Third-party packages are imported lazily, so that a replica starts quickly.
 """
 
-from ._config import Config, Limits, apply_override, config_keys, load_config, parse_config
-from ._config_help import CONFIG_HELP
-from ._disk_space import disk_space
-from ._host import Host
-from ._logging import log_to_stderr
-from ._memory_network import MemoryNetwork
-from ._ports import free_ports
-from ._replay import Replayed, replay, replay_command
-from ._run import Server, event_loop, listening_socket, serve
+lazy from ._config import Config, Limits, apply_override, config_keys, load_config, parse_config
+lazy from ._config_help import CONFIG_HELP
+lazy from ._disk_space import disk_space
+lazy from ._host import Host
+lazy from ._logging import log_to_stderr
+lazy from ._memory_network import MemoryNetwork
+lazy from ._ports import free_ports
+lazy from ._replay import Replayed, replay, replay_command
+lazy from ._run import Server, event_loop, listening_socket, serve
 
 __all__ = [
     "CONFIG_HELP",

@@ -11,16 +11,14 @@ A time is kept as its *offset* from this machine's boot clock, which nobody can 
 """
 
 import struct
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from synod.base import RemoteProtocolError
 from synod.base._internal import CLOCKS_APART_MS
 from synod.runtime.platform import boot_time_ns
 
 from ._time_vote import agree
-
-if TYPE_CHECKING:
-    from ._host import Host
+lazy from ._host import Host
 
 CLOCK: Final = b"\xfd"
 """First byte of both messages. No other message begins with this byte."""

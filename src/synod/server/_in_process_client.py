@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.base import NotApplied, OutcomeUnknown, SynodError, error_for_code
 from synod.wire import (
@@ -27,13 +27,10 @@ from synod.wire import (
     frame,
     framed,
 )
+lazy from synod.core.tree import Znode
 
 from ._clients import ClientConnection
-
-if TYPE_CHECKING:
-    from synod.core.tree import Znode
-
-    from ._host import Host
+lazy from ._host import Host
 
 Request = Create | Delete | SetData | Multi
 

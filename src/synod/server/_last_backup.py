@@ -4,17 +4,14 @@
 """
 
 import json
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.base import NodeExists, UserError
 from synod.wire import READ_ACL, Create, SetData
+lazy from synod.core.replica import Replica
 
 from ._in_process_client import send_as_operator
-
-if TYPE_CHECKING:
-    from synod.core.replica import Replica
-
-    from ._host import Host
+lazy from ._host import Host
 
 LAST_BACKUP: Final = "/zookeeper/synod/backup"
 """Holds `{"cell_id": ..., "taken_ms": ...}`. A restored cell inherits the znode, but the backup was not one of that cell."""

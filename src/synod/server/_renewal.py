@@ -14,16 +14,14 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.certs import CertError
 from synod.runtime.resolver import in_thread
 
 from ._config import DIGEST, Config
 from ._security import Security, contents
-
-if TYPE_CHECKING:
-    from ._host import Host
+lazy from ._host import Host
 
 logger = logging.getLogger("synod.server")
 

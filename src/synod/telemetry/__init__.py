@@ -3,6 +3,6 @@
 Each connect calls `find_telemetry`. `_metrics` lists the metrics, and `_opentelemetry` records them.
 """
 
-from ._detection import find_telemetry
+lazy from ._detection import find_telemetry
 
 __all__ = ["find_telemetry"]

@@ -9,7 +9,7 @@ A replica speaks this protocol because clients for it exist in every common lang
 connection, on which requests are pipelined and stay in order.
 """
 
-from ._codes import (
+lazy from ._codes import (
     CREATE_CONTAINER,
     CREATE_EPHEMERAL,
     CREATE_EPHEMERAL_SEQUENTIAL,
@@ -127,7 +127,7 @@ from ._codes import (
     XID_PING,
     XID_SET_WATCHES,
 )
-from ._connect import (
+lazy from ._connect import (
     AUTH_TYPE_REASONS,
     PASSWORD_BYTES,
     PROTOCOL_VERSION,
@@ -142,7 +142,7 @@ from ._connect import (
     encode_connect_request,
     encode_connect_response,
 )
-from ._extension import (
+lazy from ._extension import (
     ENVELOPE_VERSION,
     TAG_CRITICAL,
     TAG_DEADLINE,
@@ -153,11 +153,11 @@ from ._extension import (
     TAG_TRACE,
     Envelope,
 )
-from ._frames import (
+lazy from ._frames import (
     FrameSplitter,
     framed,
 )
-from ._jute import (
+lazy from ._jute import (
     Reader,
     pack_bool,
     pack_buffer,
@@ -166,11 +166,11 @@ from ._jute import (
     pack_string,
     pack_strings,
 )
-from ._paths import (
+lazy from ._paths import (
     path_problem,
     validate_path,
 )
-from ._replies import (
+lazy from ._replies import (
     REPLIES,
     MultiResult,
     ReplyBody,
@@ -196,7 +196,7 @@ from ._replies import (
     take_path_stat,
     take_stat,
 )
-from ._requests import (
+lazy from ._requests import (
     REQUESTS,
     AddWatch,
     Bare,
@@ -228,7 +228,7 @@ from ._requests import (
     encode_request,
     frame,
 )
-from ._values import (
+lazy from ._values import (
     ACL,
     CREATOR_ACL,
     OPEN_ACL,

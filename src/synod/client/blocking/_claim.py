@@ -1,14 +1,12 @@
 """Claims for synchronous code, as returned by `BlockingCell.claim`. `locks/_claim` explains their guarantees."""
 
 from types import TracebackType
-from typing import TYPE_CHECKING, ClassVar, Literal
+from typing import ClassVar, Literal
 
 from synod.client.locks._claim import Claim
 
 from ._with_block import BlockingContext
-
-if TYPE_CHECKING:
-    from ._client import BlockingClient
+lazy from ._client import BlockingClient
 
 
 class BlockingClaim(BlockingContext):

@@ -1,12 +1,9 @@
 """`BlockingLimit`: a rate limit for sync code. It runs the calls of a `Limit` on the client's event loop."""
 
-from typing import TYPE_CHECKING
-
 from synod.client import _arguments as arguments
 from synod.client.limits._limit import Limit
 
-if TYPE_CHECKING:
-    from ._client import BlockingClient
+lazy from ._client import BlockingClient
 
 
 class BlockingLimit:

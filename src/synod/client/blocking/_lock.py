@@ -16,9 +16,7 @@ from synod.client.locks._lock import Election, Lock
 
 from ._threads import must_not_wait
 from ._with_block import Block, Exit, WithBlock
-
-if TYPE_CHECKING:
-    from ._client import BlockingClient
+lazy from ._client import BlockingClient
 
 
 class BlockingLock(WithBlock):

@@ -20,9 +20,7 @@ from typing import TYPE_CHECKING, ClassVar, Self
 from synod.base import SynodError
 
 from ._threads import must_not_wait
-
-if TYPE_CHECKING:
-    from ._client import BlockingClient
+lazy from ._client import BlockingClient
 
 Block = tuple[int, int]
 """A `with` block: its thread, and its number among those of this thread with this object."""

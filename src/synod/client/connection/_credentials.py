@@ -37,15 +37,22 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import Address, ConfigError, is_loopback, parse_toml, shortened, text_of
 from synod.client.protocol._hosts import is_local, parse_hosts, parse_one_host, split_chroot
 from synod.runtime.files import read_stream
 from synod.runtime.platform import is_world_readable
-
-if TYPE_CHECKING:
-    from synod.certs import Pem
+lazy from synod.certs import (
+    Pem,
+    client_context,
+    closing,
+    read_pem,
+    read_secret,
+    require_keyring,
+    validity_of_login,
+    whole_chain,
+)
 
 _log = logging.getLogger("synod.client")
 
@@ -205,8 +212,6 @@ class Credentials:
         return named, [_stat(path) for path in paths]  # a rotated secret changes the settings themselves
 
     def _make_context(self) -> ssl.SSLContext:
-        from synod.certs import client_context  # only here: most clients use none
-
         ca, cert, key = (self._pem(name) for name in ("ca", "cert", "key"))
         assert ca is not None
         return client_context(ca, None if cert is None or key is None else (cert, key))
@@ -214,22 +219,16 @@ class Credentials:
     @property
     def authorities(self) -> str | None:
         """The trusted CA certificates as PEM, without whatever else their file holds, such as a key; None without TLS."""
-        from synod.certs import whole_chain
-
         known = self._pem("ca")
         return None if known is None else "".join(whole_chain(known))
 
     @property
     def validity(self) -> tuple[datetime, datetime] | None:
         """When the user's certificate begins to be valid, and when it expires; None without one."""
-        from synod.certs import validity_of_login
-
         ca, cert, key = (self._pem(name) for name in ("ca", "cert", "key"))
         return None if ca is None or cert is None or key is None else validity_of_login(cert, key, ca)
 
     def _pem(self, key: str) -> Pem | None:
-        from synod.certs import Pem, read_pem
-
         setting = self._settings.get(key)
         if setting is None:
             return None
@@ -326,8 +325,6 @@ def secret_variable() -> str | None:
 
 def _login_from_secret() -> dict[str, _Setting]:
     """Return an operator's login, which is issued in memory."""
-    from synod.certs import require_keyring
-
     keyring = require_keyring("this login")
     texts = {"ca": keyring.authorities, "cert": keyring.operator.cert, "key": keyring.operator.key}
     return {key: _Setting(text, Path(), _SECRETS[0]) for key, text in texts.items()}
@@ -417,8 +414,6 @@ def _settings_in(path: Path) -> dict[str, _Setting]:
             )
             raise ConfigError(f"{path}: {key} {what}")
     if is_world_readable(status) and ("token" in document or _PEM in document.get("key", "")):
-        from synod.certs import closing
-
         raise ConfigError(
             f"every user can read {path}, which contains a secret. Run `{closing(path, status)}`. For a Kubernetes "
             "Secret, set `defaultMode: 0440` on its volume and `fsGroup` on the pod."
@@ -431,8 +426,6 @@ def _variables() -> dict[str, _Setting]:
     if "cell" not in found and (listed := os.environ.get(_JOIN)):
         found["cell"] = _Setting(listed, Path(), _JOIN)
     if named := os.environ.get(TOKEN_FILE):
-        from synod.certs import read_secret
-
         if not {"/", "."} & {*named} and not os.access(named, os.F_OK):  # it may be the token, which must not be shown
             raise ConfigError(
                 f"{TOKEN_FILE} must be the path of an existing file. Write the token to a file, and set the variable "

@@ -15,6 +15,7 @@ from synod.client.protocol._pending import Answer, Event
 from synod.client.protocol._session import Session
 from synod.runtime.forks import notice_fork
 from synod.runtime.resolver import Resolver
+lazy from synod.certs import explain
 
 from . import _fork
 from ._clock import is_simulated
@@ -311,8 +312,6 @@ def not_connected(failure: Exception, *, has_tls: bool) -> str:
         has_tls: whether the connection uses TLS.
     """
     if has_tls and isinstance(failure, ssl.SSLError | ConnectionResetError | ConnectionAbortedError):
-        from synod.certs import explain  # only here: most clients use no TLS
-
         return explain(failure, peer="the replica")
     return str(failure) or type(failure).__name__
 

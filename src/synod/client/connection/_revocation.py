@@ -18,15 +18,13 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from synod.base import ConfigError
 from synod.client._errors import Unavailable
 from synod.client.protocol._error_messages import revoked
-
-if TYPE_CHECKING:
-    from synod.client.protocol._pending import State
-    from synod.client.protocol._session import Session
+lazy from synod.client.protocol._pending import State
+lazy from synod.client.protocol._session import Session
 
 _log = logging.getLogger("synod.client")
 

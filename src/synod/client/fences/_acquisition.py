@@ -3,13 +3,11 @@
 import contextlib
 import itertools
 from collections.abc import Hashable
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from synod.base import LockLost, SynodError
-
-if TYPE_CHECKING:
-    from synod.client.connection._lease import Lease
-    from synod.client.znodes._client import Client
+lazy from synod.client.connection._lease import Lease
+lazy from synod.client.znodes._client import Client
 
 _kept_alive: Final[dict[Acquisition, object]] = {}
 

@@ -15,21 +15,18 @@ import functools
 import sys
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from synod.base import LockLost
 from synod.client.connection._clock import loop_here
 from synod.client.protocol._error_messages import refused
 from synod.runtime.must_await import CoroutineFunction, UnawaitedCall
 from synod.wire import ERR_NO_NODE, OK, OP_ERROR, VERSION_ANY, Check, Create, Delete, Multi, Reader, Request, SetData
+lazy from synod.client.znodes._client import Client
 
 from ._acquisition import Held
 from ._fences import BlockFence, fences_around, has_fences
 from ._save_permit import SavePermit, permit_of_caller
-
-if TYPE_CHECKING:
-    from synod.client.znodes._client import Client
-
 
 type Start[T] = Callable[[], Coroutine[Any, Any, T]]
 Take = Callable[[Reader], Any]

@@ -27,16 +27,14 @@ import weakref
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from contextvars import ContextVar, Token
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from synod.runtime.forks import after_fork_in_child
 from synod.runtime.thread_pools import pass_to_pool_jobs
+lazy from synod.client.znodes._client import Client
 
 from ._acquisition import Held, Losses
 from ._lock_owner import ThreadCaller, task_or_thread
-
-if TYPE_CHECKING:
-    from synod.client.znodes._client import Client
 
 _CHECKED_ACQUISITIONS_MAX: Final = 4
 """Of a caller that holds many locks, a write checks only the newest in the cell. The locks of a session end together, so

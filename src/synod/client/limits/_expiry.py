@@ -30,18 +30,16 @@ import math
 import posixpath
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import BadVersion, NoAuth, NodeExists, NoNode, NotEmpty, QuotaExceeded, SynodError, Unimplemented
 from synod.client.connection._clock import rng_here
 from synod.client.znodes._background import start_task
 from synod.client.znodes._directory import make_directory
 from synod.wire import Stat
+lazy from synod.client.znodes._client import Client
 
 from ._ledger import Ledger, Mark
-
-if TYPE_CHECKING:
-    from synod.client.znodes._client import Client
 
 TTL_S_MAX: Final = 2**30
 """The longest time to live that is requested: 34 years, just below ZooKeeper's maximum."""

@@ -25,7 +25,7 @@ import logging
 import math
 from collections import deque
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Final, Literal, get_args
+from typing import Final, Literal, get_args
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from synod.base import (
@@ -45,13 +45,11 @@ from synod.client.znodes._background import start_task
 from synod.client.znodes._waiting import FIRST_REPLY_S, RETRY_PAUSE_S, TRANSIENT_ERRORS
 from synod.runtime.must_await import must_await
 from synod.wire import validate_path
+lazy from synod.client.znodes._client import Client
 
 from ._ledger import KEEP_S, Ledger
 from ._shares import Meter, Share
 from ._znode import ANSWER_S, Commons, LedgerZnode
-
-if TYPE_CHECKING:
-    from synod.client.znodes._client import Client
 
 _log = logging.getLogger("synod.client")
 

@@ -10,18 +10,16 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SECOND, BadArguments, BadVersion, NodeExists, NoNode, QuotaExceeded
 from synod.client._errors import Unavailable
 from synod.client.connection._clock import clock_here
 from synod.wire import Stat
+lazy from synod.client.znodes._client import Client
 
 from ._expiry import Expiry
 from ._ledger import Ledger, Mark
-
-if TYPE_CHECKING:
-    from synod.client.znodes._client import Client
 
 ANSWER_S: Final = 2.0
 """Seconds that a poll may take. After that the process decides without the cell, as `without_cell` says."""

@@ -22,7 +22,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Self
+from typing import Final, Literal, NamedTuple, Self
 
 from synod.base import (
     SECOND,
@@ -52,9 +52,7 @@ from synod.wire import CREATE_EPHEMERAL, Change, Create, Delete, SetData, Stat, 
 from ._hold import Hold
 from ._sweep import KEEP_S as KEEP_S
 from ._sweep import sweep_sometimes
-
-if TYPE_CHECKING:
-    from ._client import LockClient
+lazy from ._client import LockClient
 
 REVISION_CHARS_MAX: Final = 500
 """Maximum length of a revision's name: the record keeps a hundred of them."""

@@ -15,7 +15,7 @@ Ref: kazoo `recipe/lock.py` (the prefix that finds a lost create, after Netflix 
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from synod.base import NoNode, NotApplied, OutcomeUnknown, QuotaExceeded, SessionExpired, SynodError
 from synod.client._errors import Unavailable
@@ -40,8 +40,7 @@ from synod.wire import (
     validate_path,
 )
 
-if TYPE_CHECKING:
-    from ._client import LockClient
+lazy from ._client import LockClient
 
 
 def queue_of(directory: str) -> str:

@@ -15,14 +15,12 @@ import socket
 import sys
 import weakref
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.client.connection._clock import is_simulated
 from synod.client.fences._lock_owner import caller
 from synod.formats import Origin
-
-if TYPE_CHECKING:
-    from synod.client.znodes._client import Client
+lazy from synod.client.znodes._client import Client
 
 PART_MAX: Final = 40
 """Maximum length of a program's and of a host's name."""

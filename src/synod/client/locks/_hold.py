@@ -13,17 +13,14 @@ All three are held in the same way, so they share `Hold`. A hold has four parts:
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from synod.client.znodes._background import start_own_loop
 from synod.client.znodes._waiting import WATCH_AFTER_S, watch_for_deletion
+lazy from synod.client.connection._lease import Lease
 
 from ._hold_reaper import HoldReaper
-
-if TYPE_CHECKING:
-    from synod.client.connection._lease import Lease
-
-    from ._client import LockClient
+lazy from ._client import LockClient
 
 
 class Hold:

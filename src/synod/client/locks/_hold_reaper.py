@@ -17,15 +17,13 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from synod.base import SynodError
 from synod.client.znodes._background import start_task
+lazy from synod.client.connection._lease import Lease
 
-if TYPE_CHECKING:
-    from synod.client.connection._lease import Lease
-
-    from ._client import LockClient
+lazy from ._client import LockClient
 
 _log = logging.getLogger("synod.client")
 

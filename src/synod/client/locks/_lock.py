@@ -41,7 +41,7 @@ import re
 import weakref
 from collections.abc import Coroutine
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
+from typing import Any, ClassVar, Final, Self
 
 from synod.base import (
     LOCK_MARK,
@@ -74,9 +74,7 @@ from ._foreign_locks import refuse_foreign_contenders
 from ._hold import Hold
 from ._lock_blocks import LockBlocks, enclosing_locks
 from ._self_deadlock import ALREADY_HELD, Ownership, would_deadlock
-
-if TYPE_CHECKING:
-    from ._client import LockClient
+lazy from ._client import LockClient
 
 _log = logging.getLogger("synod.client")
 

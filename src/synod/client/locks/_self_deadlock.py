@@ -11,14 +11,12 @@ that locks one path through two `Lock` objects would hang. `fences/_lock_owner` 
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from synod.base import LocalProtocolError
 from synod.client.fences._lock_owner import caller
-
-if TYPE_CHECKING:
-    from synod.client.connection._lease import Lease
+lazy from synod.client.connection._lease import Lease
 
 ALREADY_HELD: Final = "This {} already holds the {} through another object, and locks are not reentrant"
 

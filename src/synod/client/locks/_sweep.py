@@ -19,15 +19,13 @@ behind. Only records below `/jobs` are swept.
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SynodError
 from synod.client.connection._clock import clock_here, rng_here
 from synod.client.znodes._waiting import child_of, parent_of
 from synod.formats.jobs import JobRecord
-
-if TYPE_CHECKING:
-    from synod.client.znodes._client import Client
+lazy from synod.client.znodes._client import Client
 
 KEEP_S: Final = 35 * 86_400.0
 """Seconds for which the record of an idle job stays visible in `synod jobs`: longer than any month."""

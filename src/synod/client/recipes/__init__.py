@@ -11,16 +11,16 @@ result. A client needs up to two thirds of its session timeout to notice an unre
 last response until then.
 """
 
-from synod.client import Election, Lock
+lazy from synod.client import Election, Lock
 
-from ._barrier import Barrier, DoubleBarrier
-from ._blocking import BlockingBarrier, BlockingCounter, BlockingDoubleBarrier, BlockingQueue, BlockingQueueItem
-from ._cache import Cache
-from ._counter import Counter
-from ._guards import SqliteGuard, StaleToken, TokenGuard, token_of
-from ._queue import Queue, QueueItem
-from ._semaphore import Semaphore
-from ._shared_locks import ReadLock, RWLock, WriteLock
+lazy from ._barrier import Barrier, DoubleBarrier
+lazy from ._blocking import BlockingBarrier, BlockingCounter, BlockingDoubleBarrier, BlockingQueue, BlockingQueueItem
+lazy from ._cache import Cache
+lazy from ._counter import Counter
+lazy from ._guards import SqliteGuard, StaleToken, TokenGuard, token_of
+lazy from ._queue import Queue, QueueItem
+lazy from ._semaphore import Semaphore
+lazy from ._shared_locks import ReadLock, RWLock, WriteLock
 
 __all__ = [
     "Barrier",

@@ -20,7 +20,7 @@ import zlib
 from collections.abc import Callable
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 from synod.base import (
     BadArguments,
@@ -39,9 +39,7 @@ from synod.client import EVENT_CREATED, Check, Create, SetData, Stat, Unavailabl
 from synod.client._internal import Contender, Watcher, arguments, directories, fenced_write, waiting
 from synod.runtime.must_await import must_await
 from synod.wire import validate_path
-
-if TYPE_CHECKING:
-    from synod.client import Cell
+lazy from synod.client import Cell
 
 READY: Final = "ready"
 """The znode that starts a round; kazoo uses the same name."""

@@ -6,16 +6,14 @@ For any kind of lock, use `synod.client.BlockingLock`, as in
 
 from collections.abc import Iterator, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 from synod.client._internal import BlockingContext, arguments, before_blocking_save
+lazy from synod.client import BlockingCell
 
 from ._barrier import Barrier, DoubleBarrier
 from ._counter import Counter
 from ._queue import PRIORITY_DEFAULT, Queue, QueueItem
-
-if TYPE_CHECKING:
-    from synod.client import BlockingCell
 
 
 class BlockingBarrier:

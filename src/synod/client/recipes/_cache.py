@@ -10,16 +10,14 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from types import MappingProxyType, TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 from synod.base import NoAuth, NoNode, QuotaExceeded, SessionExpired, SynodError, UserError
 from synod.client import Stat, Unavailable, WatcherEvent
 from synod.client._internal import State, arguments, start_own_loop, waiting
 from synod.runtime.must_await import must_await
 from synod.wire import validate_path
-
-if TYPE_CHECKING:
-    from synod.client import Cell
+lazy from synod.client import Cell
 
 _READS_AT_ONCE: Final = 200
 """Maximum number of reads in flight: enough to hide the round trip, few enough not to block other requests."""

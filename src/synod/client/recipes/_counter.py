@@ -8,16 +8,14 @@ import asyncio
 import contextlib
 import weakref
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import BadArguments, BadVersion, LockLost, NodeExists, NoNode, OutcomeUnknown, SynodError
 from synod.client import Stat
 from synod.client._internal import arguments, fenced_write
 from synod.runtime.must_await import must_await
 from synod.wire import validate_path
-
-if TYPE_CHECKING:
-    from synod.client import Cell
+lazy from synod.client import Cell
 
 _turns: Final[weakref.WeakValueDictionary[tuple[Cell, str], asyncio.Lock]] = weakref.WeakValueDictionary()
 """A lock for each client and path with running calls. Programs often create a `Counter` for each call."""

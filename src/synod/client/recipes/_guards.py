@@ -9,12 +9,10 @@ import contextlib
 import operator
 import threading
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import sqlite3
 
 from synod.base import BadArguments, LocalProtocolError, NotApplied, call_locked
-
-if TYPE_CHECKING:
-    import sqlite3
 
 TABLE: Final = "synod_fences"
 
@@ -202,8 +200,6 @@ class SqliteGuard:
         Raises:
             LocalProtocolError: the body has ended that transaction.
         """
-        import sqlite3
-
         try:
             self._connection.execute(f"RELEASE {_SAVEPOINT}")
         except sqlite3.OperationalError as error:
@@ -236,8 +232,6 @@ class SqliteGuard:
                 "The fencing token must be checked in the transaction that writes, but none is open. Nothing was "
                 "written. Use SqliteGuard.transaction, or run BEGIN IMMEDIATE first."
             )
-        import sqlite3  # only here: every program that uses a lock imports this module, and few use SQLite
-
         take = (
             f"INSERT INTO {TABLE} (resource, token) VALUES (?, ?) "  # noqa: S608 -- a constant
             # A stored token can be a text or blob, which sorts after all integers: replace it.

@@ -16,7 +16,7 @@ import contextlib
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
+from typing import Any, Final, Literal, NamedTuple, Self
 
 from synod.base import (
     SECOND,
@@ -45,9 +45,7 @@ from synod.client._internal import (
 )
 from synod.runtime.must_await import must_await
 from synod.wire import validate_path
-
-if TYPE_CHECKING:
-    from synod.client import Cell
+lazy from synod.client import Cell
 
 PRIORITY_DEFAULT: Final = 100
 PRIORITY_MAX: Final = 999

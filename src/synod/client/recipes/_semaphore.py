@@ -19,15 +19,12 @@ import asyncio
 import contextlib
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final
 
 from synod.base import LEASE_MARK, NoNode
 from synod.client import Lock
 from synod.client._internal import Contender, arguments, directories, waiting
-
-if TYPE_CHECKING:
-    from synod.client import Cell
-
+lazy from synod.client import Cell
 
 _STATED_LIMIT: Final = re.compile(rf"-max([1-9]\d*){LEASE_MARK}-?\d{{10}}$", re.ASCII)
 _KAZOO_HOLDER: Final = re.compile(r"[0-9a-f]{32}")

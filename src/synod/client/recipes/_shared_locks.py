@@ -3,15 +3,13 @@
 Each is a `Lock` with a different rule for which earlier contenders it waits for.
 """
 
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 from synod.base import LOCK_MARK, READ_LOCK_MARK
 from synod.client import Lock
 from synod.client._internal import arguments, directories
 from synod.wire import validate_path
-
-if TYPE_CHECKING:
-    from synod.client import Cell
+lazy from synod.client import Cell
 
 
 class WriteLock(Lock):

@@ -20,16 +20,14 @@ context.
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from synod.base import SynodError
 from synod.runtime.background import log, log_failure, reported
 
 from ._reports import publish_failure
-
-if TYPE_CHECKING:
-    from ._client import Client
+lazy from ._client import Client
 
 PAUSE_S_MIN: Final = 1.0
 PAUSE_S_MAX: Final = 30.0

@@ -24,7 +24,7 @@ import contextlib
 import re
 from collections import OrderedDict
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakKeyDictionary, ref
 
 from synod.base import NodeExists, NoNode, SynodError, Unimplemented
@@ -32,9 +32,7 @@ from synod.wire import Create, Delete, Stat
 
 from ._background import start_task
 from ._waiting import REPLY_GRACE_S, parent_of
-
-if TYPE_CHECKING:
-    from ._client import Client
+lazy from ._client import Client
 
 NUMBER_RENEW: Final = 1 << 30
 """Half of the maximum number of a sequential znode: from here on an empty directory is replaced by a new one."""

@@ -13,16 +13,14 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import ConfigError, NodeExists, NoNode, SessionExpired
 from synod.client._errors import Unavailable
 from synod.client.connection._revocation import require_accepted
 
 from ._waiting import TRANSIENT_ERRORS, backoff, child_of
-
-if TYPE_CHECKING:
-    from ._client import Client
+lazy from ._client import Client
 
 OWNER: Final = ".environment"
 """Name of the znode that holds the environment of its parent directory."""

@@ -23,7 +23,7 @@ import contextlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.base import NoAuth, NoNode, OutcomeUnknown, SessionExpired, SynodError, Unimplemented, UserError
 from synod.wire import (
@@ -37,12 +37,9 @@ from synod.wire import (
     Request,
     take_children,
 )
+lazy from synod.client.protocol._session import Session
 
-if TYPE_CHECKING:
-    from synod.client.protocol._session import Session
-
-    from ._client import Client
-
+lazy from ._client import Client
 
 _UNKNOWN_MAX: Final = 256
 """Maximum number of creates with an unknown outcome whose ephemerals the cleanup after a cancelled call spares."""

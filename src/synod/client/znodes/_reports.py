@@ -10,7 +10,7 @@ import logging
 import os
 import socket
 from contextvars import Context
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakKeyDictionary, WeakSet
 
 from synod.base import NoAuth, NoNode, SynodError
@@ -18,8 +18,7 @@ from synod.client.connection._agreed_time import agreed_time
 from synod.formats import FAILING_LOOP_PREFIX, WRONG_CLOCK_PREFIX, FailingLoop, WrongClock
 from synod.runtime.background import reported
 
-if TYPE_CHECKING:
-    from ._client import Client
+lazy from ._client import Client
 
 _log = logging.getLogger("synod.client")
 

@@ -5,16 +5,14 @@ import contextlib
 import itertools
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import ConfigError, NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, SynodError
 from synod.client._errors import Unavailable
 from synod.wire import Create, Delete, Exists
 
 from ._waiting import child_of
-
-if TYPE_CHECKING:
-    from ._client import Client
+lazy from ._client import Client
 
 _log = logging.getLogger("synod.client")
 

@@ -9,7 +9,7 @@ the number of watches.
 import asyncio
 import contextlib
 from collections.abc import Coroutine, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.base import (
     NoAuth,
@@ -24,11 +24,9 @@ from synod.base import (
 )
 from synod.client._errors import Unavailable
 from synod.wire import WatcherEvent
+lazy from synod.client.connection._lease import Lease
 
-if TYPE_CHECKING:
-    from synod.client.connection._lease import Lease
-
-    from ._client import Client
+lazy from ._client import Client
 
 RETRY_PAUSE_S: Final = 0.2
 """Pause in seconds before a retry while the cell rejects requests because it is read-only or overloaded."""

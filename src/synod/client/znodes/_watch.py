@@ -8,7 +8,7 @@ event is compared too.
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, NamedTuple, Self
+from typing import NamedTuple, Self
 
 from synod.base import NoAuth, NoNode, SessionExpired, SynodError
 from synod.base._internal import next_version
@@ -29,8 +29,7 @@ from synod.wire import (
     take_stat,
 )
 
-if TYPE_CHECKING:
-    from ._client import Client
+lazy from ._client import Client
 
 
 class Change(NamedTuple):

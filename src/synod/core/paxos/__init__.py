@@ -55,9 +55,9 @@ and handles the messages, which `_messages` lists. docs/internals/protocol.md sp
 Ref: Lamport 1998, 2001; van Renesse & Altinbuken 2015; Chandra, Griesemer & Redstone 2007.
 """
 
-from ._codec import decode, encode
-from ._host import Durable, LogRead, Note, PaxosReady, Write
-from ._messages import (
+lazy from ._codec import decode, encode
+lazy from ._host import Durable, LogRead, Note, PaxosReady, Write
+lazy from ._messages import (
     Accept,
     Accepted,
     Chosen,
@@ -75,11 +75,11 @@ from ._messages import (
     Slots,
     TakeOver,
 )
-from ._options import PaxosOptions
-from ._paxos import Paxos
-from ._pipelining import slots_for
-from ._quorum import is_quorum, quorum_mark, quorum_size
-from ._sites import SITE_HEARTBEAT
+lazy from ._options import PaxosOptions
+lazy from ._paxos import Paxos
+lazy from ._pipelining import slots_for
+lazy from ._quorum import is_quorum, quorum_mark, quorum_size
+lazy from ._sites import SITE_HEARTBEAT
 
 __all__ = [
     "SITE_HEARTBEAT",

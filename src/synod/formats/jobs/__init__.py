@@ -5,11 +5,11 @@ znodes, for `synod jobs` and the dashboard alike, and `_control` pauses, resumes
 This package opens no connection, so a replica can use it without loading the client.
 """
 
-from ._control import ACTIONS, START_S, Action, control
-from ._processes import MEMBERS, Processes, member_data, processes_of
-from ._record import DEATHS_MAX, JobRecord, PastRun, Request
-from ._schedule import Cron, Every, NeverDue, Schedule, cron_of, every_of, latest, parse_schedule
-from ._status import BEAT, LEADER, RUN, SCHEDULER, JobStatus, JobZnodes, job_status
+lazy from ._control import ACTIONS, START_S, Action, control
+lazy from ._processes import MEMBERS, Processes, member_data, processes_of
+lazy from ._record import DEATHS_MAX, JobRecord, PastRun, Request
+lazy from ._schedule import Cron, Every, NeverDue, Schedule, cron_of, every_of, latest, parse_schedule
+lazy from ._status import BEAT, LEADER, RUN, SCHEDULER, JobStatus, JobZnodes, job_status
 
 __all__ = [
     "ACTIONS",

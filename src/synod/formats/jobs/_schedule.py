@@ -16,6 +16,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import cached_property
 from typing import Final, Protocol
+lazy from zoneinfo import ZoneInfo
+
+lazy import xxhash
+lazy from cronsim import CronSim, CronSimError
 
 from synod.base import BadArguments
 
@@ -64,8 +68,6 @@ class Cron:
     @cached_property
     def tz(self) -> tzinfo:
         """The time zone."""
-        from zoneinfo import ZoneInfo  # here, because every client imports this module and must start quickly
-
         return UTC if self.zone == "UTC" else ZoneInfo(self.zone)
 
     @property
@@ -80,8 +82,6 @@ class Cron:
 
     def _from(self, local: datetime) -> Iterator[datetime]:
         """Return what the clock on the wall shows at the ticks after a local time, all without a time zone."""
-        from cronsim import CronSim  # imported lazily: most programs that load this package have no schedule
-
         return CronSim(self.expression, local.replace(tzinfo=None))
 
     def after(self, moment: float) -> float:
@@ -181,8 +181,6 @@ def cron_of(expression: str, tz: str = "UTC") -> Cron:
     Raises:
         BadArguments: the expression or the time zone is none, or is never due.
     """
-    from cronsim import CronSimError
-
     words = expression.split()
     text = NAMED.get(" ".join(words).lower()) or " ".join(standard_fields(words))
     try:
@@ -209,8 +207,6 @@ def cron_of(expression: str, tz: str = "UTC") -> Cron:
 
 def _has_impossible_day(fields: list[str]) -> bool:
     """Whether a rejected expression is valid for every month and valid for every day, so that only the two conflict."""
-    from cronsim import CronSimError
-
     try:
         for place in (-3, -2):
             Cron(" ".join([*fields[:place], "*", *fields[place + 1 :]])).after(0.0)
@@ -233,8 +229,6 @@ def every_of(period: float | timedelta, name: str) -> Every:
     if not 1 <= seconds < 1e10:
         raise BadArguments(f"the period must be at least 1 second and less than 1e10 seconds, got {period!r}")
     period_ms = round(seconds * 1_000)
-    import xxhash  # here, like `zoneinfo`
-
     return Every(period_ms, xxhash.xxh3_64_intdigest(name.encode(errors="surrogatepass")) % period_ms)
 
 

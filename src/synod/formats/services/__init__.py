@@ -1,13 +1,13 @@
 """The znodes of services: the entries of instances, the shard table, drain requests and reports."""
 
-from ._application import APPLICATION_VARIABLE, ApplicationPhase, ApplicationState
-from ._drain import DrainRequest
-from ._instance import SERVED_MARK, CopyState, Instance, decode_suspects, encode_suspects, process_of
-from ._load import LOAD_PREFIX, Load
-from ._registry import RegistryEntry
-from ._reports import REFUSALS_PATH, REQUESTS_MAX, BusyKey, CallerReport, InstanceReport, Refusal, ReportRequest
-from ._table import Table, UnreadableTable, shard_of
-from ._traffic import (
+lazy from ._application import APPLICATION_VARIABLE, ApplicationPhase, ApplicationState
+lazy from ._drain import DrainRequest
+lazy from ._instance import SERVED_MARK, CopyState, Instance, decode_suspects, encode_suspects, process_of
+lazy from ._load import LOAD_PREFIX, Load
+lazy from ._registry import RegistryEntry
+lazy from ._reports import REFUSALS_PATH, REQUESTS_MAX, BusyKey, CallerReport, InstanceReport, Refusal, ReportRequest
+lazy from ._table import Table, UnreadableTable, shard_of
+lazy from ._traffic import (
     BOUNDS_S,
     BUCKETS,
     BUSY,

@@ -8,12 +8,12 @@ rules, because `update` gives a rule the whole view. Zones are part of `Endpoint
 to the caller, which holds the picks.
 """
 
-from ._balancer import Balancer, BalancerOptions, Member, MemberStatistics, NoEndpoint, Pick, Policy, Reason
-from ._health import Health, HealthOptions, HealthState
-from ._measured import PeakEwma, Weighted
-from ._policies import POLICY_NAMES, make_policy, make_rule
-from ._rules import LeastInFlight, Random, Rendezvous, RoundRobin, Rule, TwoChoices, WeightedRoundRobin
-from ._view import WEIGHT_DEFAULT, WEIGHT_MAX, Endpoint, LoadReport, Outcome, View
+lazy from ._balancer import Balancer, BalancerOptions, Member, MemberStatistics, NoEndpoint, Pick, Policy, Reason
+lazy from ._health import Health, HealthOptions, HealthState
+lazy from ._measured import PeakEwma, Weighted
+lazy from ._policies import POLICY_NAMES, make_policy, make_rule
+lazy from ._rules import LeastInFlight, Random, Rendezvous, RoundRobin, Rule, TwoChoices, WeightedRoundRobin
+lazy from ._view import WEIGHT_DEFAULT, WEIGHT_MAX, Endpoint, LoadReport, Outcome, View
 
 __all__ = [
     "POLICY_NAMES",

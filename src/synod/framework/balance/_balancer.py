@@ -6,15 +6,13 @@ Start with `Balancer.pick`. A balancer is not thread-safe: threads that share on
 import math
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Literal, Protocol
+from typing import Final, Literal, Protocol
 
 from synod.base import SECOND, Micros, NotApplied, Rng, invariant
 
 from ._health import Health, HealthOptions, HealthState
 from ._view import AliasedView, Endpoint, LoadReport, Outcome, View
-
-if TYPE_CHECKING:
-    from ._rules import Rule
+lazy from ._rules import Rule
 
 Reason = Literal["healthy", "trial", "panic"]
 """Why an endpoint could be picked. "healthy": it is healthy. "trial": its ejection is over, and this request tries it.

@@ -8,10 +8,10 @@ which key a path has                             `_templates`
 how a process of too old a release is noticed    `_old_instances`
 """
 
-from ._directory import CALLER_PREFIX, ROOT, Directory, Settings
-from ._instances import InstanceEntry
-from ._old_instances import read_instances, refuse_old_instances
-from ._templates import KEY_BYTES_MAX, TYPES, KeyRules, KeyTooLong
+lazy from ._directory import CALLER_PREFIX, ROOT, Directory, Settings
+lazy from ._instances import InstanceEntry
+lazy from ._old_instances import read_instances, refuse_old_instances
+lazy from ._templates import KEY_BYTES_MAX, TYPES, KeyRules, KeyTooLong
 
 __all__ = [
     "CALLER_PREFIX",

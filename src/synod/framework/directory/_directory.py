@@ -7,17 +7,15 @@ import asyncio
 import json
 import logging
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from synod.base import SHARDS_PATH, UserError
 from synod.client.recipes import Cache
 from synod.formats.services import Instance, Table, UnreadableTable, shard_of
+lazy from synod.client import Cell
 
 from ._old_instances import ADVICE, describe_old, is_old
 from ._templates import KeyRules
-
-if TYPE_CHECKING:
-    from synod.client import Cell
 
 _log = logging.getLogger("synod.shards")
 

@@ -8,16 +8,14 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import NodeExists, NoNode, SynodError, UserError
 from synod.client import ACL, OPEN_ACL
 from synod.client._internal import start_loop, waiting
-
-if TYPE_CHECKING:
-    from synod.client import Cell
-    from synod.client._internal import State
 from synod.framework._ephemeral_node import EphemeralNode
+lazy from synod.client import Cell
+lazy from synod.client._internal import State
 
 _log = logging.getLogger("synod.shards")
 

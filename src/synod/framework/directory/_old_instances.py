@@ -7,14 +7,12 @@ later cannot be kept out, since its code has no such check. `Directory` then log
 import asyncio
 import contextlib
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SHARDS_PATH, NoAuth, NoNode, UserError, printable
 from synod.formats.services import Instance
 from synod.runtime.version import OLDEST_SUPPORTED, is_too_old
-
-if TYPE_CHECKING:
-    from synod.client import Cell
+lazy from synod.client import Cell
 
 _log = logging.getLogger("synod.shards")
 

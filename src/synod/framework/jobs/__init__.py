@@ -8,17 +8,17 @@ the claim (see `Cell.claim`). The cell remembers the last claimed tick of each j
 when, and `_scheduler` carries that out. `_once` and `_leader` run the other two kinds.
 """
 
-from synod.formats.jobs import MEMBERS, NeverDue, Schedule, parse_schedule
+lazy from synod.formats.jobs import MEMBERS, NeverDue, Schedule, parse_schedule
 
-from ._alembic import migrate_once
-from ._clock_check import CheckedClock
-from ._decorators import cron, every, is_job, leader, once
-from ._jobs import COMMON_APP_NAMES, Jobs
-from ._once import JobFailed, wait_done
-from ._overdue import overdue
-from ._run import JobRun
-from ._schedule import cron_schedule
-from ._timezone import is_utc
+lazy from ._alembic import migrate_once
+lazy from ._clock_check import CheckedClock
+lazy from ._decorators import cron, every, is_job, leader, once
+lazy from ._jobs import COMMON_APP_NAMES, Jobs
+lazy from ._once import JobFailed, wait_done
+lazy from ._overdue import overdue
+lazy from ._run import JobRun
+lazy from ._schedule import cron_schedule
+lazy from ._timezone import is_utc
 
 __all__ = [
     "COMMON_APP_NAMES",

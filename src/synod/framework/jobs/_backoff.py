@@ -2,13 +2,11 @@
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SessionExpired, SynodError
 from synod.client._internal import waiting
-
-if TYPE_CHECKING:
-    from synod.client import Cell
+lazy from synod.client import Cell
 
 _log = logging.getLogger("synod.jobs")
 

@@ -6,17 +6,15 @@ Every claim makes the same check. Doing it first turns a job that would fail at 
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SynodError
 from synod.client import WrongEnvironment
 from synod.client._internal import claims
 from synod.formats.jobs import JobRecord
+lazy from synod.client import Cell
 
 from ._decorators import Job
-
-if TYPE_CHECKING:
-    from synod.client import Cell
 
 _BATCH: Final = 200
 """Number of records that are read concurrently."""

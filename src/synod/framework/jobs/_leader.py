@@ -10,19 +10,17 @@ import asyncio
 import contextlib
 import logging
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import LockLost, SynodError
 from synod.client import Election
 from synod.client._internal import claims, clock_here
 from synod.formats.jobs import LEADER, JobRecord, PastRun
+lazy from synod.client import Cell
 
 from ._backoff import pause_after
 from ._decorators import Job
 from ._run import JobExecutor, JobRun
-
-if TYPE_CHECKING:
-    from synod.client import Cell
 
 _log = logging.getLogger("synod.jobs")
 

@@ -12,18 +12,16 @@ import contextlib
 import re
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from synod.base import SynodError
 from synod.client._internal import Contender, start_own_loop, waiting
 from synod.formats.jobs import MEMBERS, member_data
 from synod.framework._ephemeral_node import EphemeralNode
+lazy from synod.client import Cell, Lease
 
 from ._backoff import pause_after
 from ._clock import MOVED_S, WallClock, is_near
-
-if TYPE_CHECKING:
-    from synod.client import Cell, Lease
 
 _NAME: Final = re.compile(r"[0-9a-f]{32}\.(?P<build>[0-9a-f]+)\.(?P<offset>-?\d+)\.")
 

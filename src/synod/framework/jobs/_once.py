@@ -7,19 +7,17 @@ so that N processes do not fail one after another. If the process died, the next
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import LockLost, NotApplied
 from synod.client._internal import claims, clock_here, waiting
 from synod.formats.jobs import JobRecord
 from synod.framework._job_context import start_timer
+lazy from synod.client import Cell
 
 from ._decorators import Job
 from ._overdue import overdue
 from ._run import STOP_S, JobExecutor, JobRun
-
-if TYPE_CHECKING:
-    from synod.client import Cell
 
 _log = logging.getLogger("synod.jobs")
 

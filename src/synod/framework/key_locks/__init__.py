@@ -3,8 +3,8 @@
 `_lock_paths` finds a key's lock, and `_timed_locks` limits the waits for it.
 """
 
-from ._lock_paths import LOCKS, MARKER, NAMESPACE_DEFAULT, Key, key_bytes, key_name, key_text, lock_path
-from ._timed_locks import (
+lazy from ._lock_paths import LOCKS, MARKER, NAMESPACE_DEFAULT, Key, key_bytes, key_name, key_text, lock_path
+lazy from ._timed_locks import (
     REQUEST_LOCK,
     TRY_S,
     acquire_in_time,

@@ -3,8 +3,8 @@
 `_balancers` gives the policies of `balance` a clock and randomness. `_attempts` limits the retries of a request.
 """
 
-from ._attempts import CONNECT_S, CONNECT_SOON_S, Attempts, outcome_of_status
-from ._balancers import CONNECTIONS_MAX, PolicyChoice, make_balancer, now_micros
+lazy from ._attempts import CONNECT_S, CONNECT_SOON_S, Attempts, outcome_of_status
+lazy from ._balancers import CONNECTIONS_MAX, PolicyChoice, make_balancer, now_micros
 
 __all__ = [
     "CONNECTIONS_MAX",

@@ -7,12 +7,12 @@ what a run's outside effects and its response wait for     `_gate`, `_block_stat
 the keys that synod generates, and how messages name them  `_creation`, `_generated_keys`, `_shown_names`
 """
 
-from ._block_status import UNSETTLED_BLOCKS, BlockStatus
-from ._creation import CREATION_KEY, creation_key, is_creation_key, is_resource_key
-from ._gate import Gate
-from ._generated_keys import AUTOMATIC_KEY_PREFIX, GENERATED_KEY_PREFIX, published
-from ._run import CURRENT_RUN, Run, current_gate, current_run, run_if_any, without_run
-from ._shown_names import shown_key, shown_run
+lazy from ._block_status import UNSETTLED_BLOCKS, BlockStatus
+lazy from ._creation import CREATION_KEY, creation_key, is_creation_key, is_resource_key
+lazy from ._gate import Gate
+lazy from ._generated_keys import AUTOMATIC_KEY_PREFIX, GENERATED_KEY_PREFIX, published
+lazy from ._run import CURRENT_RUN, Run, current_gate, current_run, run_if_any, without_run
+lazy from ._shown_names import shown_key, shown_run
 
 __all__ = [
     "AUTOMATIC_KEY_PREFIX",

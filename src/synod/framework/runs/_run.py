@@ -13,16 +13,14 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextvars import ContextVar
 from types import AsyncGeneratorType, GeneratorType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.base import LockLost, NotApplied, UserError
 
 from ._shown_names import shown_loss
-
-if TYPE_CHECKING:
-    from ._block_status import BlockStatus
-    from ._gate import Gate
-    from ._turn import Execution, Turn
+lazy from ._block_status import BlockStatus
+lazy from ._gate import Gate
+lazy from ._turn import Execution, Turn
 
 _ENDED: Final = "its request has ended"
 

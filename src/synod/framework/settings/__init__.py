@@ -6,15 +6,15 @@ instance validate a change first. `_shape` describes the class to tools that can
 input according to that description.
 """
 
-from synod.formats.settings import Version
+lazy from synod.formats.settings import Version
 
-from ._errors import Invalid
-from ._files import parse_file
-from ._input import Typed
-from ._known_fields import running_environments
-from ._publish import Editor, SettingsChanged
-from ._settings import Settings
-from ._trials import Refused, Tried, try_elsewhere
+lazy from ._errors import Invalid
+lazy from ._files import parse_file
+lazy from ._input import Typed
+lazy from ._known_fields import running_environments
+lazy from ._publish import Editor, SettingsChanged
+lazy from ._settings import Settings
+lazy from ._trials import Refused, Tried, try_elsewhere
 
 __all__ = [
     "Editor",

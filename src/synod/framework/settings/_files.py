@@ -6,6 +6,8 @@ import re
 from pathlib import PurePath
 from typing import Any, Final
 
+lazy import yaml
+
 from synod.base import parse_toml, text_of
 
 from ._errors import Invalid
@@ -69,8 +71,6 @@ def _toml(text: str) -> object:
 
 def _yaml(text: str) -> object:
     """Parse YAML without its implicit types, which would read `NO` as false, `1.10` as 1.1 and `12:30` as 750."""
-    import yaml  # slow to import, and rarely needed
-
     sizes: dict[yaml.Node, int] = {}
 
     class Loader(yaml.SafeLoader):

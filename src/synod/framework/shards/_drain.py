@@ -7,13 +7,11 @@ only writer of its entry, and every caller that honors weights also honors the d
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import DRAINS_PATH, NoAuth, NoNode, SynodError
 from synod.client._internal import start_loop, waiting
-
-if TYPE_CHECKING:
-    from synod.client import Cell
+lazy from synod.client import Cell
 
 DRAINS: Final = DRAINS_PATH
 

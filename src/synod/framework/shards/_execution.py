@@ -7,7 +7,7 @@ import asyncio
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from synod.base import SynodError
 from synod.framework.runs import Run, shown_run
@@ -19,9 +19,7 @@ from ._keyless import KeylessTurn
 from ._queue import REPLACED
 from ._stalls import is_debugged
 from ._threads import call_after, discard_results
-
-if TYPE_CHECKING:
-    from ._ownership import Ownership
+lazy from ._ownership import Ownership
 
 RUN_S: Final = 60.0
 """Maximum time of a run, its answer included."""

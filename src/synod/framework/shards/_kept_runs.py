@@ -10,18 +10,15 @@ ephemeral: by the time its session expires, the run has been cancelled.
 import asyncio
 import contextlib
 import json
-from typing import TYPE_CHECKING
 
 from synod.base import NoNode, SynodError
 from synod.client import Lease
 from synod.client._internal import Contender, start_own_loop, waiting
 from synod.framework.runs import published
+lazy from synod.client import Cell
 
 from ._queue import REPLACED, Holder, QueueEntry
 from ._stalls import why_lease_ended
-
-if TYPE_CHECKING:
-    from synod.client import Cell
 
 
 def _mark(shard: int) -> str:

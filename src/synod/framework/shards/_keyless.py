@@ -9,15 +9,12 @@ import asyncio
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from synod.framework.runs import shown_run
 
 from ._key_turn import Caller, CallerLeft, KeyBusy, fail_wait
 from ._queue import ENTRY_BYTES, WAITING_BYTES_MAX, WAITING_MIN, BusyKey, Holder
-
-if TYPE_CHECKING:
-    from ._execution import Execution
+lazy from ._execution import Execution
 
 
 class KeylessTurn:

@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SynodError
 from synod.client._internal import start_loop, start_task, waiting
@@ -21,11 +21,9 @@ from synod.client.recipes import Cache
 from synod.formats.services import Instance, decode_suspects, encode_suspects
 from synod.framework.directory import Directory, InstanceEntry
 from synod.runtime.background import reported
+lazy from synod.client import Cell
 
 from ._failure_detector import TICK_S, FailureVerdict, ProbeHistory, ProbeResult, ring_of, watched_by
-
-if TYPE_CHECKING:
-    from synod.client import Cell
 
 _log = logging.getLogger("synod.shards")
 

@@ -27,18 +27,16 @@ import contextlib
 import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from synod.base import SECOND, LockLost, SynodError
 from synod.client import Lock
 from synod.client._internal import start_loop, start_task, waiting
+lazy from synod.client import Cell, Lease
 
 from ._kept_runs import KeptElsewhere, KeptRun, find_kept
 from ._queue import QueueEntry, ShardQueue
 from ._stalls import why_lease_ended
-
-if TYPE_CHECKING:
-    from synod.client import Cell, Lease
 
 _log = logging.getLogger("synod.shards")
 

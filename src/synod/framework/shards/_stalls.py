@@ -9,14 +9,11 @@ import sys
 import traceback
 import weakref
 from contextvars import Context
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from types import FrameType
 
 from synod.base import MILLISECOND, SECOND
-
-if TYPE_CHECKING:
-    from types import FrameType
-
-    from synod.client import Cell
+lazy from synod.client import Cell
 
 TICK_S: Final = 0.25
 """Seconds between two measurements; a stall is reported up to this much too short."""

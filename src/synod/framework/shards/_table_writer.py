@@ -8,19 +8,17 @@ import asyncio
 import logging
 import operator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import BadVersion, LockLost, NodeExists, NoNode, SynodError
 from synod.client._internal import start_task, waiting
 from synod.client.recipes import Cache, Election
 from synod.formats.services import Instance, Table
 from synod.framework.directory import Settings
+lazy from synod.client import Cell
 
 from ._planner import Planner
 from ._prober import Prober
-
-if TYPE_CHECKING:
-    from synod.client import Cell
 
 _log = logging.getLogger("synod.shards")
 

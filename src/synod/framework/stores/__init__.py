@@ -3,10 +3,10 @@
 It also applies a retried write only once, and returns the first attempt's result to every retry. Start with `_fenced`.
 """
 
-from synod.framework._errors import IdempotencyKeyReused
+lazy from synod.framework._errors import IdempotencyKeyReused
 
-from ._alembic import TABLES, include_name
-from ._fenced import Fenced, fenced
-from ._write import Write
+lazy from ._alembic import TABLES, include_name
+lazy from ._fenced import Fenced, fenced
+lazy from ._write import Write
 
 __all__ = ["TABLES", "Fenced", "IdempotencyKeyReused", "Write", "fenced", "include_name"]

@@ -26,25 +26,25 @@
 knows nothing of HTTP: `Service` decides which requests are transactions. Start with `Table.get`, then `Transaction.commit`.
 """
 
-from ._blocking import BlockingTable
-from ._cached_records import CachedRecords
-from ._catalog import Catalog
-from ._deferred import DeferredChange, DeferredChanges
-from ._duplicates import report_duplicates
-from ._edits import commit_edit, edited_record
-from ._engine import CommitContext, Engine
-from ._entry import RequestTransaction, RequestTransactions
-from ._functions import forced_restarts, hook_caller, run_transaction, run_transaction_blocking
-from ._given_records import DoubtfulChange
-from ._lifetime_changes import check_lifetimes, record_new_lifetimes, report_lifetimes
-from ._phase import Phase
-from ._read_session import ReadSession
-from ._schema import Fields, Schema
-from ._sent_records import hand_over, watching_sent_call
-from ._table import RecordPage, Table
-from ._test_clock import fixture_lifetimes
-from ._transaction import ENDINGS, Nesting, Restart, Transaction
-from ._unique import Taken
+lazy from ._blocking import BlockingTable
+lazy from ._cached_records import CachedRecords
+lazy from ._catalog import Catalog
+lazy from ._deferred import DeferredChange, DeferredChanges
+lazy from ._duplicates import report_duplicates
+lazy from ._edits import commit_edit, edited_record
+lazy from ._engine import CommitContext, Engine
+lazy from ._entry import RequestTransaction, RequestTransactions
+lazy from ._functions import forced_restarts, hook_caller, run_transaction, run_transaction_blocking
+lazy from ._given_records import DoubtfulChange
+lazy from ._lifetime_changes import check_lifetimes, record_new_lifetimes, report_lifetimes
+lazy from ._phase import Phase
+lazy from ._read_session import ReadSession
+lazy from ._schema import Fields, Schema
+lazy from ._sent_records import hand_over, watching_sent_call
+lazy from ._table import RecordPage, Table
+lazy from ._test_clock import fixture_lifetimes
+lazy from ._transaction import ENDINGS, Nesting, Restart, Transaction
+lazy from ._unique import Taken
 
 __all__ = [
     "ENDINGS",

@@ -11,7 +11,7 @@ Saving a loaded argument is not an option: it was read before the transaction, s
 
 from collections.abc import Collection, Iterable, Iterator
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from synod.framework._work import UnsavedChange
 from synod.framework.conversion import attribute_names, is_model
@@ -20,9 +20,7 @@ from synod.framework.state.models import EMPTY
 
 from ._watch import has_same_field
 from .snapshots import Change, Snapshot
-
-if TYPE_CHECKING:
-    from ._transaction import Transaction
+lazy from ._transaction import Transaction
 
 
 class DoubtfulChange(UnsavedChange):

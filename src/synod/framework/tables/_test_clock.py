@@ -7,15 +7,14 @@ are deleted by an ordinary commit before the next use of their service's tables.
 import contextlib
 import itertools
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.client._internal import SystemClock
 from synod.framework.state.commit import Collision, Commit, Versioned, is_same_state
 from synod.framework.state.models import EMPTY
 
-if TYPE_CHECKING:
-    from ._catalog import Catalog
-    from ._engine import Engine
+lazy from ._catalog import Catalog
+lazy from ._engine import Engine
 
 _DELETIONS_MAX: Final = 200
 

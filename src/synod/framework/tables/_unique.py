@@ -8,7 +8,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Mapping
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import UserError
 from synod.framework._pace import RECORD_BYTES, gather_in_parts
@@ -19,10 +19,8 @@ from synod.framework.state.queries import Claim as Claim
 from synod.framework.state.queries import Selection, unique_claims
 
 from ._schema import Schema
-
-if TYPE_CHECKING:
-    from ._record import Record
-    from ._transaction import Transaction
+lazy from ._record import Record
+lazy from ._transaction import Transaction
 
 _log = logging.getLogger("synod.state")
 

@@ -5,7 +5,7 @@ import copy
 import json
 import sys
 import weakref
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from synod.base import UserError
 from synod.framework._work import ABSENT, Work
@@ -13,10 +13,8 @@ from synod.framework.conversion import Mismatch, attribute_names, dump
 from synod.framework.state.models import watch_assignments
 
 from ._schema import Schema
-
-if TYPE_CHECKING:
-    from ._cached_records import CachedRecords
-    from ._unsaved import UnsavedRecords
+lazy from ._cached_records import CachedRecords
+lazy from ._unsaved import UnsavedRecords
 
 WATCH_BYTES: Final = 200
 """Counts for each record on top of its size."""

@@ -5,6 +5,6 @@ from synod.apscheduler import Once
 scheduler = AsyncIOScheduler(executors={"default": Once(AsyncIOExecutor())})
 """
 
-from ._once import SKIPPED, Once
+lazy from ._once import SKIPPED, Once
 
 __all__ = ["SKIPPED", "Once"]

@@ -5,6 +5,6 @@
 Read `_scheduler.Scheduler`.
 """
 
-from ._scheduler import Scheduler
+lazy from ._scheduler import Scheduler
 
 __all__ = ["Scheduler"]

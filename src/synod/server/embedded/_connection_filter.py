@@ -5,10 +5,9 @@ connections, and `_NewConnection.data_received` recognizes a client that tries t
 """
 
 import asyncio
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from synod.server import Server
+lazy from synod.server import Server
 
 _SESSION: Final = slice(20, 28)
 """Where a connect request has the id of the session: behind lengths, protocol version, last zxid and timeout."""

@@ -8,7 +8,7 @@ import socket
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
@@ -41,6 +41,7 @@ from synod.server.page import (
     state_list,
     worker_samples,
 )
+lazy from synod.server._host import Host
 
 from ._callers import ask_callers
 from ._counters import read_counters
@@ -48,11 +49,7 @@ from ._https import AuthMiddleware, Https, metrics_view_of, view_of
 from ._operator import is_from_here, names_this_replica, operator_routes
 from ._peer_survey import PeerSurvey
 from ._reservation import StopReservation
-
-if TYPE_CHECKING:
-    from synod.server._host import Host
-
-    from ._page_actions import Edit
+lazy from ._page_actions import Edit
 
 _FAMILIES = {"gauge": GaugeMetricFamily, "counter": CounterMetricFamily}
 

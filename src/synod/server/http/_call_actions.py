@@ -6,7 +6,7 @@ Both are safe while the call runs. An attempt saves only if it can delete the na
 import logging
 import re
 import shlex
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import STATE_PATH, QuotaExceeded, UserError, printable
 from synod.core.tree import SUPER
@@ -14,11 +14,9 @@ from synod.formats.state import CELL, StoredCall, retried_call_name
 from synod.server._in_process_client import acl_of, send_as_operator
 from synod.server.page import AuthorizedView, DashboardState, location_of
 from synod.wire import Create, Delete, Multi
+lazy from synod.server._host import Host
 
 from ._page_actions import Document, Refused, because
-
-if TYPE_CHECKING:
-    from synod.server._host import Host
 
 logger = logging.getLogger("synod.server")
 

@@ -5,7 +5,7 @@ Only callers know what is in flight. Each report is a write, so they report only
 
 import contextlib
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SHARDS_PATH, SynodError
 from synod.base._internal import is_edge_address
@@ -15,10 +15,8 @@ from synod.formats.services import (
 from synod.server._in_process_client import Request, acl_of, send_as_operator
 from synod.server.page import CALLERS, guard_of
 from synod.wire import PERM_CREATE, PERM_DELETE, PERM_READ, Create, SetData
-
-if TYPE_CHECKING:
-    from synod.core.tree import Tree
-    from synod.server._host import Host
+lazy from synod.core.tree import Tree
+lazy from synod.server._host import Host
 
 REPORTS: Final = 50
 """About how many callers of a service report. Each report is a write, every 5 s."""

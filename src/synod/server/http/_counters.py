@@ -1,12 +1,9 @@
 """Reads the counters from which the dashboard draws its graphs."""
 
 import time
-from typing import TYPE_CHECKING
 
 from synod.server.page import Counters, Durations
-
-if TYPE_CHECKING:
-    from synod.server._host import Host
+lazy from synod.server._host import Host
 
 
 def read_counters(host: Host) -> Counters:

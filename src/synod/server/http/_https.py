@@ -11,9 +11,10 @@ import asyncio
 import base64
 import binascii
 import functools
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from starlette.responses import JSONResponse, PlainTextResponse, Response
+lazy from starlette.types import ASGIApp, Receive, Scope, Send
 
 from synod.certs import explain, names_of
 from synod.core.replica import BACKUP, METRICS, Proof, Rights, proved
@@ -23,12 +24,8 @@ from synod.server._clients import GREETING_S
 from synod.server._status import host_status
 from synod.server._tls import HANDSHAKE, TlsConnection
 from synod.server.page import PAGE_PATHS, AuthorizedView
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Receive, Scope, Send
-
-    from synod.server._host import Host
-    from synod.server._security import Security
+lazy from synod.server._host import Host
+lazy from synod.server._security import Security
 
 OPEN: Final = frozenset({"/healthz", "/readyz", "/stoppable"})
 """Answered without a login, because health probes have none. `StopReservation` checks the caller of `POST /stoppable`."""

@@ -2,7 +2,7 @@
 
 import contextlib
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import JOBS_PATH, NoNode, UserError, printable
 from synod.core.tree import SUPER
@@ -10,11 +10,9 @@ from synod.formats.jobs import ACTIONS, MEMBERS, JobRecord, JobStatus, control
 from synod.server._in_process_client import send_as_operator
 from synod.server.page import AuthorizedView, DashboardState, job_document, job_named
 from synod.wire import SetData
+lazy from synod.server._host import Host
 
 from ._page_actions import Document, Refused, because
-
-if TYPE_CHECKING:
-    from synod.server._host import Host
 
 logger = logging.getLogger("synod.server")
 

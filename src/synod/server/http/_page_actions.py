@@ -7,7 +7,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
 
 from synod.base import STATE_PATH, NotApplied, SynodError, UserError, printable
 from synod.core.tree import SUPER
@@ -18,9 +18,7 @@ from synod.formats.state import digest_of
 from synod.server._in_process_client import Request, acl_of, connect_in_process, send_as_operator
 from synod.server.page import DRAINS, AuthorizedView, DashboardState, drain_requests, entries_of, guard_of, holder_named
 from synod.wire import READ_ACL, Create, Delete
-
-if TYPE_CHECKING:
-    from synod.server._host import Host
+lazy from synod.server._host import Host
 
 logger = logging.getLogger("synod.server")
 

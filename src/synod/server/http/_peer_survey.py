@@ -11,14 +11,12 @@ import math
 import ssl
 import time
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.admin import REQUEST_ERRORS, AsyncAdminClient, Probe, probe
 from synod.base import host_of, is_loopback, parse_address
 from synod.base._internal import is_edge_address
-
-if TYPE_CHECKING:
-    from synod.server._host import Host
+lazy from synod.server._host import Host
 
 INTERVAL_S: Final = 3.0
 """Minimum time between two surveys. A replica closes an HTTP connection that was idle for 5 s."""

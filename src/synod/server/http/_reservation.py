@@ -23,24 +23,21 @@ import math
 import time
 from collections.abc import Callable
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from starlette.responses import PlainTextResponse, Response
+lazy from starlette.requests import Request
 
 from synod.admin import REQUEST_ERRORS, AsyncAdminClient
 from synod.certs import replica_uri
 from synod.formats.services import ApplicationPhase, ApplicationState
 from synod.server._machine_status import application_state
 from synod.server._status import peer_status
+lazy from synod.admin import PeerStatus
+lazy from synod.server._host import Host
 
 from ._last_serving import APPLICATION_HEADER, Application, awaited_voters
 from ._operator import is_from_here, names_this_replica
-
-if TYPE_CHECKING:
-    from starlette.requests import Request
-
-    from synod.admin import PeerStatus
-    from synod.server._host import Host
 
 logger = logging.getLogger("synod.server")
 

@@ -7,15 +7,15 @@ which applies ACLs to everything that is shown. `_locks` finds the locks, `synod
 serves the files and the data. `_result_cache` shares results among viewers and limits their CPU cost.
 """
 
-from ._authorized_view import AuthorizedView
-from ._callers import CALLERS, Callers
-from ._drains import DRAINS, drain_requests, entries_of, guard_of
-from ._events import LogEvents
-from ._history import Counters, Durations
-from ._jobs import job_document, job_named
-from ._lock_queues import holder_named
-from ._operations import worker_samples
-from ._routes import (
+lazy from ._authorized_view import AuthorizedView
+lazy from ._callers import CALLERS, Callers
+lazy from ._drains import DRAINS, drain_requests, entries_of, guard_of
+lazy from ._events import LogEvents
+lazy from ._history import Counters, Durations
+lazy from ._jobs import job_document, job_named
+lazy from ._lock_queues import holder_named
+lazy from ._operations import worker_samples
+lazy from ._routes import (
     PAGE_PATHS,
     DashboardState,
     calls_list,
@@ -26,8 +26,8 @@ from ._routes import (
     service_list,
     state_list,
 )
-from ._state import location_of
-from ._traffic import instance_samples, route_samples
+lazy from ._state import location_of
+lazy from ._traffic import instance_samples, route_samples
 
 __all__ = [
     "CALLERS",

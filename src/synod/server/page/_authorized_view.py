@@ -6,14 +6,12 @@ below a znode whose children they may not list, users type its path.
 
 import copy
 from collections.abc import Callable, Collection, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.admin import ReplicaStatus
 from synod.core.tree import permits_read
-
-if TYPE_CHECKING:
-    from synod.core.replica import Rights
-    from synod.core.tree import Tree, Znode
+lazy from synod.core.replica import Rights
+lazy from synod.core.tree import Tree, Znode
 
 Identity = tuple[bytes, bytes]
 Document = dict[str, Any]

@@ -11,9 +11,10 @@ a chroot.
 import heapq
 import re
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from synod.formats.services import REFUSALS_PATH
+lazy from synod.core.tree import Tree
 
 from ._authorized_view import AuthorizedView, Document, text
 from ._jobs import JOBS, jobs
@@ -21,9 +22,6 @@ from ._services import SERVICES, SHARDS, services
 from ._settings import SETTINGS, settings
 from ._state import STATE
 from ._time_slice import TimeSlice
-
-if TYPE_CHECKING:
-    from synod.core.tree import Tree
 
 ZNODES_MAX: Final = 5_000
 """Znodes that one search visits. It takes small directories first, so that an application's data cannot crowd out a chroot."""

@@ -12,7 +12,7 @@ looks like another worker at the same address.
 """
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import DRAINS_PATH, SERVICES_PATH, SHARDS_PATH, is_ip_address
 from synod.formats.services import (
@@ -21,11 +21,9 @@ from synod.formats.services import (
     RegistryEntry,
     process_of,
 )
+lazy from synod.core.tree import Tree, Znode
 
 from ._authorized_view import AuthorizedView, text
-
-if TYPE_CHECKING:
-    from synod.core.tree import Tree, Znode
 
 DRAINS: Final = DRAINS_PATH.encode()
 

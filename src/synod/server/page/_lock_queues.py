@@ -9,16 +9,14 @@ The dashboard does not apply a semaphore's limit, so all its clients appear as h
 
 import re
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 from urllib.parse import unquote
 
 from synod.base import JOBS_PATH, LEASE_MARK, LOCK_MARK, READ_LOCK_MARK, SHARDS_PATH
 from synod.formats import Origin, readable_lock_path
+lazy from synod.core.tree import Tree
 
 from ._authorized_view import AuthorizedView, Document, text
-
-if TYPE_CHECKING:
-    from synod.core.tree import Tree
 
 _CONTENDER: Final = re.compile(
     rf"(?P<id>.*?)(?P<mark>{LOCK_MARK}|{READ_LOCK_MARK}|{LEASE_MARK}|-lock-|-latch-)(?P<number>-?\d{{1,12}})$".encode(),

@@ -6,15 +6,13 @@ appears as deleted by a client. Holders that released the lock or closed their s
 """
 
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.core.tree import permits_read
+lazy from synod.core.tree import Loss, Tree
 
 from ._authorized_view import AuthorizedView, Document, text
 from ._lock_queues import SHARED_MARKS, Contender, contender_of
-
-if TYPE_CHECKING:
-    from synod.core.tree import Loss, Tree
 
 BEFORE_MAX: Final = 3
 """Former holders of a lock that are shown."""

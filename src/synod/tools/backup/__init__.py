@@ -10,41 +10,18 @@ A new cell gets the complete state, because its data directories are formatted w
 client can write. The caller finds the replicas or connects the client, and passes functions that take messages.
 """
 
-from typing import TYPE_CHECKING
-
-from synod.tools.common import lazy_exports
-
-if TYPE_CHECKING:
-    from ._file import STREAM, Damaged, as_regular_file, facts_of, name_of, open_backup
-    from ._hourly import back_up_if_due
-    from ._output import is_stdout, open_output, save
-    from ._restore_counters import GAP_MAX
-    from ._restore_machines import restore_machines
-    from ._restore_online import read_selection, restore_online
-    from ._restore_replica import begin_from, begin_replica, warn_of_repeated_tokens
-    from ._schedule import repeat
-    from ._series import backup_at, series_directory
-    from ._source import as_backup_file
-    from ._take import CellBackups, Facts, back_up_directory
-    from ._verify import verify
-else:
-    __getattr__ = lazy_exports(
-        __name__,
-        {
-            "_file": ["Damaged", "STREAM", "as_regular_file", "facts_of", "name_of", "open_backup"],
-            "_hourly": ["back_up_if_due"],
-            "_output": ["is_stdout", "open_output", "save"],
-            "_restore_counters": ["GAP_MAX"],
-            "_restore_machines": ["restore_machines"],
-            "_restore_online": ["read_selection", "restore_online"],
-            "_restore_replica": ["begin_from", "begin_replica", "warn_of_repeated_tokens"],
-            "_schedule": ["repeat"],
-            "_series": ["backup_at", "series_directory"],
-            "_source": ["as_backup_file"],
-            "_take": ["CellBackups", "Facts", "back_up_directory"],
-            "_verify": ["verify"],
-        },
-    )
+lazy from ._file import STREAM, Damaged, as_regular_file, facts_of, name_of, open_backup
+lazy from ._hourly import back_up_if_due
+lazy from ._output import is_stdout, open_output, save
+lazy from ._restore_counters import GAP_MAX
+lazy from ._restore_machines import restore_machines
+lazy from ._restore_online import read_selection, restore_online
+lazy from ._restore_replica import begin_from, begin_replica, warn_of_repeated_tokens
+lazy from ._schedule import repeat
+lazy from ._series import backup_at, series_directory
+lazy from ._source import as_backup_file
+lazy from ._take import CellBackups, Facts, back_up_directory
+lazy from ._verify import verify
 
 __all__ = [
     "GAP_MAX",

@@ -12,15 +12,13 @@ import tempfile
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final
+from typing import IO, Final
 
 from synod.base import Corruption, NotApplied, UserError
 from synod.runtime import platform
 from synod.runtime.compression import HEAD_BYTES, is_compressed, unpacked
-
-if TYPE_CHECKING:
-    from synod.core.storage import BackupHeader, BackupReader
-    from synod.core.tree import Summary
+lazy from synod.core.storage import BackupHeader, BackupReader
+lazy from synod.core.tree import Summary, UnknownCommand, summarize
 
 STREAM: Final = "-"
 """The file name that stands for stdin or stdout."""
@@ -86,9 +84,6 @@ def open_backup(
 
 def read_backup(fd: int, called: str, part: tuple[int, int] | None = None) -> tuple[BackupReader, Summary]:
     """Do the same as `open_backup` with a regular file that is open."""
-    from synod.core.storage import BackupReader
-    from synod.core.tree import summarize
-
     with _explain_failures(called):
         first, length = part or (0, os.fstat(fd).st_size)
         reader = BackupReader(lambda at, size: platform.read_at(fd, min(size, length - at), first + at), length, called)
@@ -151,8 +146,6 @@ def _is_stream(path: str) -> bool:
 
 def _copy_stream(path: str, file: IO[bytes], called: str) -> None:
     """Copy as much as the header announces and one more byte, so that an endless stream cannot fill the disk."""
-    from synod.core.storage import BackupHeader
-
     if path == STREAM and sys.stdin.isatty():
         raise UserError("stdin is a terminal, not a backup. Pipe a backup into this command, or specify a file name.")
     with contextlib.nullcontext(sys.stdin.buffer) if path == STREAM else open(path, "rb") as stream:  # noqa: PTH123
@@ -172,8 +165,6 @@ def _copy_stream(path: str, file: IO[bytes], called: str) -> None:
 
 @contextlib.contextmanager
 def _explain_failures(called: str) -> Iterator[None]:
-    from synod.core.tree import UnknownCommand
-
     try:
         yield
     except UnknownCommand as newer:

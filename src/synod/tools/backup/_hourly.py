@@ -16,17 +16,16 @@ import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import UserError
 from synod.runtime.platform import lock_file, open_file
+lazy from synod.core.storage import BackupHeader
+lazy from synod.server import disk_space
 
 from ._output import Output, new_file
 from ._series import Series, series_directory
 from ._take import CellBackups
-
-if TYPE_CHECKING:
-    from synod.core.storage import BackupHeader
 
 EVERY_S: Final = 3_600
 DAY_MS: Final = 86_400_000
@@ -95,8 +94,6 @@ def _share(directory: Path) -> float:
 
 def _spare(directory: Path, backup_bytes: int) -> float:
     """Return the free bytes that a replica can do without. Mounts can share a disk, so this applies to every directory."""
-    from synod.server import disk_space
-
     free, reserved = disk_space(str(directory), backup_bytes)
     return math.inf if free is None or reserved is None else free - reserved
 
@@ -123,8 +120,6 @@ class _Bounded:
         self._size = self._written = 0
 
     def write(self, part: bytes) -> None:
-        from synod.core.storage import BackupHeader
-
         self._size = self._size or _size(BackupHeader.read(io.BytesIO(part).read, "the download"))
         _require_space(self._directory, self._size, self._written)
         self._output.write(part)

@@ -18,16 +18,13 @@ import itertools
 import secrets
 import shlex
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.admin import RefusedByCell
 from synod.base import NoAuth, NoNode, NotApplied, OutcomeUnknown, QuotaExceeded
 from synod.tools.common import Report
 from synod.wire import Create, Delete, Stat
-
-if TYPE_CHECKING:
-    from synod.client import Cell
-
+lazy from synod.client import Cell
 
 GAP_MAX: Final = 10_000_000
 """Default limit for the sum of the missing numbers. That many keep a cell busy for minutes, and write over 1 GB of log."""

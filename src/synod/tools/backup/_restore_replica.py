@@ -11,17 +11,23 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import ZXIDS_PER_MILLISECOND, UserError
 from synod.certs import CertError, certificates_in, fingerprint_in, load, read_pem, replica_uri
 from synod.tools.common import Report
+lazy from synod.core.storage import (
+    BackupHeader,
+    BackupReader,
+    Identity,
+    RealFileSystem,
+    begin_directory,
+    new_disk_number,
+)
+lazy from synod.core.tree import Tree
+lazy from synod.server import Config
 
 from ._file import open_backup
-
-if TYPE_CHECKING:
-    from synod.core.storage import BackupHeader, BackupReader
-    from synod.server import Config
 
 CHUNK_BYTES: Final = 512 * 1024
 """Size of the pieces in which the first snapshot is written."""
@@ -47,9 +53,6 @@ def begin_replica(file: str, config: Config, *, warn: Report, part: tuple[int, i
 
 def begin_from(reader: BackupReader, file: str, config: Config) -> None:
     """Do the same with a backup that is open and checked."""
-    from synod.core.storage import Identity, RealFileSystem, begin_directory, new_disk_number
-    from synod.core.tree import Tree
-
     header = reader.header
     by_bundle = "Run `synod restore FILE --bundle DIR` where you ran `synod init` to write a file for each machine"
     if config.cell_id == header.cell_id.hex():

@@ -10,6 +10,7 @@ from synod.runtime.paths import is_directory
 from synod.tools.common import Report, raise_on_signals
 
 from ._file import STREAM
+lazy from ._rescue import rescue
 
 
 @contextlib.contextmanager
@@ -18,8 +19,6 @@ def as_backup_file(source: str, report: Report) -> Iterator[str]:
     if source == STREAM or not is_directory(Path(source)):
         yield source
         return
-    from ._rescue import rescue
-
     rescued = rescue(source)
     report(rescued.statement)
     with raise_on_signals(), tempfile.TemporaryDirectory(prefix="synod-restore-") as made:  # with mode 0700

@@ -7,6 +7,8 @@ from synod.base import UserError, counted, read_json
 from synod.runtime.files import read_file
 from synod.runtime.paths import is_directory, path_exists
 from synod.tools.common import nodes_in, replica_in, replicas_in
+lazy from synod.core.storage import RealFileSystem, verify_directory
+lazy from synod.core.tree import Summary, UnknownCommand, summarize
 
 from ._file import STREAM, Damaged, facts_of, name_of, open_backup, taken_at
 
@@ -65,9 +67,6 @@ def _verify_directory(path: str) -> Verdict:
 
 
 def _verify_replica(path: str) -> Verdict:
-    from synod.core.storage import RealFileSystem, verify_directory
-    from synod.core.tree import Summary, UnknownCommand, summarize
-
     directory = replica_in(path)
     try:
         found = verify_directory(RealFileSystem(read_only=True), directory, summarize)

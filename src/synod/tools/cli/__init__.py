@@ -12,7 +12,7 @@ module with its name (`_status`, `_up`, `_member`); `get`, `set`, `create`, `ls`
 The engines are packages of their own, which neither parse nor print: `synod.tools.runner`, `guarded` and `backup`.
 
 Commands must start quickly. A command that only talks to a cell must not import the code of a replica, so such imports are
-inside the functions that need them. `synod serve` does not even import click; see `_serve`.
+lazy. `synod serve` does not even import click; see `_serve`.
 """
 
 import sys

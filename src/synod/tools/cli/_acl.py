@@ -6,7 +6,7 @@ An entry is written as `WHO=PERMISSIONS`. `_Names` translates WHO to and from th
 import asyncio
 import contextlib
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -15,13 +15,12 @@ from synod.base._internal import format_table
 from synod.client._internal import split_chroot
 from synod.tools.common import OPERATORS_ONLY, records
 from synod.wire import ACL, PERM_ADMIN, PERM_ALL, PERM_CREATE, PERM_DELETE, PERM_READ, PERM_WRITE, Id, validate_path
+lazy from synod.client import Cell
+lazy from synod.core.replica import identity_in
 
 from ._connect import with_cell
 from ._options import Group, argument, cell_options, flag
 from ._output import print_error, print_json
-
-if TYPE_CHECKING:
-    from synod.client import Cell
 
 PERMISSIONS: Final = {
     "read": PERM_READ,
@@ -129,8 +128,6 @@ class _Names:
     """The identities of the cell's users, which only an operator can read."""
 
     def __init__(self, hosts: str, timeout: float) -> None:
-        from synod.core.replica import identity_in
-
         self._users: dict[str, Id] | None = None
         with contextlib.suppress(NoAuth):
             found = with_cell(split_chroot(hosts)[0], timeout, records)

@@ -19,6 +19,7 @@ from ._options import Group, argument, days_option, flag, json_option, option
 from ._text import format_list
 from ._user import directories_here, marks, marks_in
 from ._user_rights import no_rights_options
+lazy from ._certs_check import check
 
 MANUAL_INSTALL_HINT: Final = (
     "replace ca.pem, replica.pem and replica.key next to its config with the files from the .tar"
@@ -169,8 +170,6 @@ def certs_check(paths: tuple[str, ...], as_json: bool) -> None:
 
     Example: synod certs check /etc/synod/replica.toml
     """
-    from ._certs_check import check
-
     raise SystemExit(check(list(paths), as_json=as_json))
 
 

@@ -4,6 +4,8 @@ from typing import Literal
 
 import click
 
+lazy from synod.tools.demo import run
+
 from ._options import Command, flag, json_option, option
 
 
@@ -43,6 +45,4 @@ def demo(
 
     Example: synod demo
     """
-    from synod.tools.demo import run
-
     raise SystemExit(run(requests=requests, keep=keep, seed=seed, json=as_json, broken=broken))

@@ -6,8 +6,10 @@ import sys
 import click
 
 from synod.base import UserError
+lazy from synod.server import load_config
 
 from ._options import Command, argument, flag, settings_option
+lazy from ._data_dir import format_replica, give_to_service
 
 
 @click.command("format", cls=Command)
@@ -28,10 +30,6 @@ def format_(config: str | None, new_cell: bool, settings: tuple[str, ...]) -> No
             return
     if config is None:
         raise UserError("format needs a CONFIG, or --new-cell")
-    from synod.server import load_config
-
-    from ._data_dir import format_replica, give_to_service
-
     loaded = load_config(config, settings)
     format_replica(loaded, loaded.data_dir, config)
     give_to_service(config, loaded.data_dir)

@@ -4,19 +4,17 @@ import os
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from synod.base import Corruption, UserError, counted
 from synod.tools.backup import STREAM, Damaged, facts_of, is_stdout, open_output, save
 from synod.tools.common import raise_on_signals
+lazy from synod.core.rescue import encode_backup
+lazy from synod.tools.zookeeper import Converted, Recovered, convert, read_directory
 
 from ._options import Command, argument, flag, json_option, option
 from ._output import print_error, print_json
-
-if TYPE_CHECKING:
-    from synod.tools.zookeeper import Converted, Recovered
 
 
 @click.command("import", cls=Command)
@@ -53,9 +51,6 @@ def import_(
 
     Example: synod import /var/lib/zookeeper zookeeper.synod
     """
-    from synod.core.rescue import encode_backup
-    from synod.tools.zookeeper import convert, read_directory
-
     if as_json and is_stdout(file):
         raise UserError("--json cannot be combined with a backup to stdout. Nothing was written.")
     with raise_on_signals(), open_output(file, force=force, warn=print_error) as output:

@@ -10,6 +10,7 @@ from synod.base import ConfigError, UserError, parse_toml
 from synod.base._internal import format_table
 from synod.certs import Bundle
 from synod.tools.common import raise_on_signals
+lazy from synod.server import parse_config
 
 from ._options import Command, argument, days_option, option
 from ._text import format_list
@@ -51,8 +52,6 @@ def make_cell(directory: Path, hosts: Sequence[str], *, days: int, client_port: 
     Raises:
         UserError: a name or address is invalid for this command or for a replica's config; nothing was made.
     """
-    from synod.server import parse_config
-
     planned = Bundle.plan(directory, hosts, client_port)
     for machine in planned.machines:
         try:

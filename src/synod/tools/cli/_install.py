@@ -24,7 +24,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -44,15 +44,15 @@ from synod.runtime.durable import delete_file, make_directory, rename, sync_exis
 from synod.runtime.files import read_file
 from synod.runtime.paths import is_directory, path_exists
 from synod.tools.common import raise_on_signals
+lazy from synod.core.storage import IDENTITY, RealFileSystem, load_identity
+lazy from synod.server import Config, listening_socket, load_config
+lazy from synod.tools.backup import begin_replica
 
 from ._certs import MANUAL_INSTALL_HINT
 from ._data_dir import CONFIG, ETC, USER, format_replica, give_away
 from ._options import Command, argument, flag, option
 from ._output import print_error
 from ._text import format_list
-
-if TYPE_CHECKING:
-    from synod.server import Config
 
 UNIT: Final = Path("/etc/systemd/system/synod.service")
 
@@ -226,8 +226,6 @@ def install(file: Path, root: Path, *, service: bool) -> None:
         if backup is None:
             format_replica(config, str(data))
         else:
-            from synod.tools.backup import begin_replica
-
             begin_replica(str(file), replace(config, data_dir=str(data), tls=None), part=backup, warn=print_error)
     if owner is not None:
         give_away(data, owner)
@@ -271,8 +269,6 @@ def _check_unused(config: Config) -> None:
     Raises:
         UserError: one is in use; nothing was changed.
     """
-    from synod.server import listening_socket
-
     for address in filter(None, (config.client, config.peer, config.http)):
         try:
             listening_socket(address).close()
@@ -396,8 +392,6 @@ def _load_checked(file: Path, files: Mapping[str, str], stop: str, *, source: Pa
     Raises:
         UserError: the files cannot be used, or the certificate belongs to another replica.
     """
-    from synod.server import load_config
-
     with raise_on_signals(), tempfile.TemporaryDirectory(prefix="synod-install-") as made:  # with mode 0700
         staging = Path(made)
         for name, contents in files.items():
@@ -458,8 +452,6 @@ def _has_own_data(config: Config, data: Path, stop: str, *, had_data: bool) -> b
     Raises:
         UserError: it belongs to another replica, or this replica's data is gone.
     """
-    from synod.core.storage import IDENTITY, RealFileSystem, load_identity
-
     if path_exists(data / IDENTITY):
         found = load_identity(RealFileSystem(), str(data))
         if (found.cell_id, found.replica_id, found.incarnation) == (config.cell_id, config.id, config.incarnation):

@@ -2,17 +2,15 @@
 
 import re
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import text_of
 from synod.client._internal import split_chroot
 from synod.runtime.durable import write_file
 from synod.runtime.files import read_file
+lazy from synod.certs import Bundle
 
 from ._output import print_error
-
-if TYPE_CHECKING:
-    from synod.certs import Bundle
 
 _CELL: Final = re.compile(r'^cell = "([^"]*)"\r?$', re.MULTILINE)
 

@@ -7,6 +7,8 @@ import click
 
 from synod.runtime.journal import write_stderr
 from synod.tools.common import REFUSED
+lazy from synod.framework.jobs import migrate_once
+lazy from synod.tools.guarded import report_job_log
 
 from ._options import Command, Seconds, cell_or_local_option, option
 from ._output import print_error
@@ -27,9 +29,6 @@ def migrate(config: str, wait: float, lock: str | None, cell: str) -> None:
 
     Example: synod migrate -c alembic.ini
     """
-    from synod.framework.jobs import migrate_once
-    from synod.tools.guarded import report_job_log
-
     try:
         with report_job_log(print_error):
             has_migrated = migrate_once(config, cell=cell, lock=lock, wait=wait)

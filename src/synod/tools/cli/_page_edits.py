@@ -1,18 +1,22 @@
 """Change settings and records from a replica's dashboard.
 
 The server must not import the framework, so `synod serve` passes `edit` to it. The client and the framework are imported
-at the first change, because most replicas never need them.
+at the first change, because most replicas never need them. That is slow, and the replica has other work, so each kind of
+change first uses its lazy names in a thread.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from synod.base import UserError
+lazy from synod.client._internal import InnerCell
+lazy from synod.formats.state import KeyEdit
+lazy from synod.framework.settings import Editor, Tried, Typed, Version, try_elsewhere
+lazy from synod.framework.state.admin import StateAdmin, parse_state, submit_edit
+lazy from synod.framework.state.models import EMPTY
 
-if TYPE_CHECKING:
-    from synod.framework.settings import Tried, Version
+lazy from ._system_keys import VALUE_EXAMPLE, change_key, review_state
 
 Document = dict[str, Any]
 Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]]
@@ -31,10 +35,7 @@ async def _change_record(connect: Connect, asked: Document) -> Document:
     """Hand the change to a running instance, as `synod state` does."""
     if asked["name"].startswith("system:"):
         return await _change_system_key(connect, asked)
-    await asyncio.to_thread(import_module, "synod.framework.state.admin")
-    from synod.client._internal import InnerCell
-    from synod.formats.state import KeyEdit
-    from synod.framework.state.admin import submit_edit
+    await asyncio.to_thread(lambda: (InnerCell, KeyEdit, submit_edit))
 
     async with InnerCell(connect) as cell:
         change = KeyEdit(asked["key"], asked["seen"], asked["state"])
@@ -44,12 +45,7 @@ async def _change_record(connect: Connect, asked: Document) -> Document:
 
 async def _change_system_key(connect: Connect, asked: Document) -> Document:
     """Change a key of a `DistributedSystem` under its lock."""
-    await asyncio.to_thread(import_module, "synod.tools.cli._system_keys")
-    from synod.client._internal import InnerCell
-    from synod.framework.state.admin import StateAdmin, parse_state
-    from synod.framework.state.models import EMPTY
-
-    from ._system_keys import VALUE_EXAMPLE, change_key, review_state
+    await asyncio.to_thread(lambda: (InnerCell, StateAdmin, parse_state, EMPTY, change_key))
 
     name, key, chroot = asked["name"], asked["key"], asked["chroot"]
     new = EMPTY if asked["state"] is None else parse_state(asked["state"], "the record", example=VALUE_EXAMPLE)
@@ -63,9 +59,7 @@ async def _change_system_key(connect: Connect, asked: Document) -> Document:
 
 async def _change_settings(connect: Connect, asked: Document) -> Document:
     """Change settings as `synod settings` does."""
-    await asyncio.to_thread(import_module, "synod.framework.settings")  # slow, and the replica has other work
-    from synod.client._internal import InnerCell
-    from synod.framework.settings import Editor, Typed, try_elsewhere
+    await asyncio.to_thread(lambda: (InnerCell, Editor, Typed, try_elsewhere))
 
     path, values, reset = asked.get("path"), asked.get("values") or {}, asked.get("reset") or []
     texts = asked.get("typed") or {}

@@ -8,9 +8,11 @@ from typing import Any
 import click
 
 from synod.base import UserError
+lazy from synod.tools.plan import ContendedLock, Requirements, as_text, make_plan
 
 from ._options import Command, Seconds, json_option, option
 from ._output import print_json
+lazy from ._plan_measure import write_ms
 
 _COUNT = click.IntRange(min=0)
 
@@ -78,8 +80,6 @@ def plan(**given: Any) -> None:  # noqa: ANN401 -- one value for each option abo
 
     Example: synod plan --sites A,B,C --rtt A-B=10,A-C=40,B-C=36 --machine-fails 30d --repair 30m
     """
-    from synod.tools.plan import ContendedLock, Requirements, as_text, make_plan
-
     sites, readers = _names(given["sites"]), _names(given["readers"])
     if (given["hold"] is None) != (given["wanted"] is None):
         raise UserError("to plan for a lock, pass both --hold and --wanted")
@@ -99,8 +99,6 @@ def plan(**given: Any) -> None:  # noqa: ANN401 -- one value for each option abo
         lock=None if given["hold"] is None else ContendedLock(given["hold"], given["wanted"]),
     )
     if given["measure"] is not None:
-        from ._plan_measure import write_ms
-
         needs = dataclasses.replace(needs, own_ms=write_ms(given["measure"]))
     made = make_plan(needs)
     if given["as_json"]:

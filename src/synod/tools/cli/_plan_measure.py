@@ -8,6 +8,8 @@ from typing import Final
 
 from synod.base import UserError
 from synod.runtime.paths import is_directory
+lazy from synod.client import connect
+lazy from synod.tools.demo import Replicas
 
 MEASURE_S: Final = 5.0
 
@@ -18,8 +20,6 @@ VALUE: Final = b"x" * 100
 
 def write_ms(below: str) -> float:
     """Return the median time of a lone write, in milliseconds, with the cell's data on the disk of this directory."""
-    from synod.tools.demo import Replicas
-
     if not is_directory(Path(below)):
         raise UserError(f"{below} is not a directory. Specify a directory on the disk that the replicas will use.")
     with tempfile.TemporaryDirectory(prefix="synod-plan-", dir=below) as directory:
@@ -31,8 +31,6 @@ def write_ms(below: str) -> float:
 
 
 async def _median_ms(hosts: str) -> float:
-    from synod.client import connect
-
     async with connect(hosts) as cell:
         await cell.create("/measured", VALUE)
         for _ in range(WARM_WRITES):

@@ -3,6 +3,7 @@
 import click
 
 from synod.tools.common import recording_at
+lazy from synod.server import replay_command
 
 from ._options import Command, argument, json_option
 
@@ -17,6 +18,4 @@ def replay(file: str, as_json: bool) -> None:
 
     Example: synod replay synod-data/replica-1/data/recording-00000001.synodrec
     """
-    from synod.server import replay_command
-
     raise SystemExit(replay_command(recording_at(file), json_output=as_json))

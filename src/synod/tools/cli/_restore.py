@@ -26,6 +26,8 @@ from synod.tools.backup import (
 )
 from synod.tools.common import raise_on_signals
 from synod.wire import validate_path
+lazy from synod.server import load_config
+lazy from synod.tools.runner import LocalCell
 
 from ._certs import context_of, pods_command
 from ._connect import with_cell
@@ -33,6 +35,7 @@ from ._options import Command, argument, flag, json_option, option, settings_opt
 from ._output import print_error, print_json
 from ._progress import show_progress
 from ._survey import StatusCredentials, ask
+lazy from ._data_dir import give_to_service
 
 QUERY_S: Final = 3.0
 """Longest wait for the present cell, which a restore replaces."""
@@ -150,10 +153,6 @@ def restore(
         with raise_on_signals(), as_regular_file(file) as path:
             begin_machines(path, bundle, machines, force=force, as_json=as_json)
     elif config is not None:
-        from synod.server import load_config
-
-        from ._data_dir import give_to_service
-
         loaded = load_config(config, settings)
         begin_replica(file, loaded, warn=print_error)
         how = ": sudo systemctl start synod" if give_to_service(config, loaded.data_dir) else ""
@@ -164,8 +163,6 @@ def restore(
             f"then start them{how}\n{NUMBERS_REPEAT}"
         )
     else:
-        from synod.tools.runner import LocalCell
-
         made = LocalCell(
             replicas=replicas,
             client_port=client_port,

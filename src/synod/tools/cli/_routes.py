@@ -3,18 +3,17 @@
 import contextlib
 import re
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from synod.base._internal import format_table
+lazy from synod.framework.service import RouteKey
+lazy from synod.framework.service._internal import tables_of
+lazy from synod.tools.runner import load
 
 from ._options import Command, argument, flag, json_option, option
 from ._output import print_json
-
-if TYPE_CHECKING:
-    from synod.framework.service import RouteKey
-
 
 _INSTEAD_OF_A_KEY: Final = {
     "creates": "(one per Idempotency-Key)",
@@ -47,9 +46,6 @@ def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, che
 
     Example: synod routes shop:app
     """
-    from synod.framework.service._internal import tables_of
-    from synod.tools.runner import load
-
     with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
         service = load(app, name, keys, factory=factory)[1]
         rows, doubts = service.route_keys()

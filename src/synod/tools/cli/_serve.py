@@ -11,6 +11,11 @@ from pathlib import Path
 from typing import NoReturn
 
 from synod.runtime.paths import is_directory
+lazy from synod.server import load_config, log_to_stderr
+lazy from synod.server import serve as run
+
+lazy from ._data_dir import format_replica, give_to_service
+lazy from ._page_edits import edit
 
 
 def plain(words: Sequence[str]) -> tuple[str, list[str], bool] | None:
@@ -42,17 +47,10 @@ def plain(words: Sequence[str]) -> tuple[str, list[str], bool] | None:
 
 def serve(config: str, settings: Sequence[str], formats: bool = False) -> NoReturn:
     """Run one replica in the foreground until SIGTERM; with `formats`, first format an empty data directory."""
-    from synod.server import load_config, log_to_stderr
-    from synod.server import serve as run
-
-    from ._page_edits import edit
-
     read = functools.partial(load_config, config, settings)
     found = read()
     log_to_stderr(found.log, found.id)
     if formats and _is_empty(found.data_dir):
-        from ._data_dir import format_replica, give_to_service
-
         format_replica(found, found.data_dir, config)
         give_to_service(config, found.data_dir)
     raise SystemExit(run(found, read, edit))

@@ -4,14 +4,14 @@ import json
 
 import click
 
+lazy from synod.server import CONFIG_HELP, config_keys
+
 from ._options import Command, argument, flag, settings_option
 from ._serve import serve as run
 
 
 def _print_keys(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
     if wanted:
-        from synod.server import config_keys
-
         for key, (default, allowed) in config_keys().items():
             click.echo(f"{f'{key} = {json.dumps(default)}':<44}# {allowed}")
         context.exit()
@@ -20,8 +20,6 @@ def _print_keys(context: click.Context, _parameter: click.Parameter, wanted: boo
 class _Serve(Command):
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002 -- click's
         """Explain the keys of the config."""
-        from synod.server import CONFIG_HELP
-
         for title, keys in CONFIG_HELP.items():
             with formatter.section(title):
                 formatter.write_dl([*keys.items()], col_max=18)

@@ -15,6 +15,7 @@ from ._dashboard import check_readable, escaped_table, fetch_page, show
 from ._operator import Deadline, find_member, operate
 from ._options import Command, argument, cell_options, option, watch_option
 from ._output import print_error
+lazy from ._system_keys import SYSTEM, stored_state_name
 
 REPORTS_S: Final = 2.0
 """Maximum wait for the instances' reports, which they write only after someone has asked for the list."""
@@ -120,8 +121,6 @@ def services(
 
 def _is_named(namespace: dict[str, Any], name: str) -> bool:
     """Whether a name is that of a namespace, with or without `system:`."""
-    from ._system_keys import SYSTEM, stored_state_name
-
     return namespace["name"] in (stored_state_name(name), stored_state_name(SYSTEM + name))
 
 

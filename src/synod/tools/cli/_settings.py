@@ -5,22 +5,22 @@ import os
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from synod.base import UserError, printable
 from synod.formats.settings import paths
 from synod.runtime.files import MIB, read_file, read_stream
+lazy from synod.client import Cell
+lazy from synod.framework.settings import Editor, Typed, Version, parse_file, running_environments, try_elsewhere
 
 from ._operator_name import operator_name
 from ._options import Command, Group, argument, cell_options, flag, option
 from ._output import print_json
-
-if TYPE_CHECKING:
-    from synod.client import Cell
-    from synod.framework.settings import Editor, Version
-
+lazy from ._connect import with_cell
+lazy from ._dashboard import show
+lazy from ._settings_list import fetch_settings, settings_text
 
 _FILE_BYTES_MAX = 4 * MIB
 """A version has at most 1 MiB. Its file may be indented, or saved as UTF-16."""
@@ -54,9 +54,6 @@ def list_(path: str | None, cell: str, as_json: bool, timeout: float) -> None:
 
     Example: synod settings list
     """
-    from ._dashboard import show
-    from ._settings_list import fetch_settings, settings_text
-
     show(partial(fetch_settings, cell, path or "", timeout), settings_text, as_json=as_json, watch=False)
 
 
@@ -169,8 +166,6 @@ def back(path: str, version: int, why: str, cell: str, as_json: bool, timeout: f
 
 
 def _value(text: str) -> tuple[str, Any]:
-    from synod.framework.settings import Typed
-
     name, found, value = text.partition("=")
     if not found or not name:
         raise UserError(f"a change must be NAME=VALUE, got {text!r}. Nothing was changed.")
@@ -178,8 +173,6 @@ def _value(text: str) -> tuple[str, Any]:
 
 
 def _read(file: str) -> dict[str, Any]:
-    from synod.framework.settings import parse_file
-
     name = "standard input" if file == "-" else file
     try:
         data = read_stream(sys.stdin.buffer, _FILE_BYTES_MAX) if file == "-" else read_file(file, _FILE_BYTES_MAX)
@@ -209,9 +202,6 @@ def _with_editor[T](
     hosts: str, timeout: float, path: str, work: Callable[[Editor], Awaitable[T]], *, environment: str | None = None
 ) -> T:
     """Call a function with an editor whose versions a running instance tries. `environment` is the `--env` of a change."""
-    from synod.framework.settings import Editor, running_environments, try_elsewhere
-
-    from ._connect import with_cell
 
     async def connected(cell: Cell) -> T:
         async def check(version: Version) -> None:

@@ -2,6 +2,8 @@
 
 import click
 
+lazy from synod.tools.sim import command
+
 from ._options import Command, json_option, option
 
 
@@ -18,6 +20,4 @@ def sim(seeds: int | None, jobs: int, start: int, seed: int | None, as_json: boo
 
     Example: synod sim --seeds 200 --jobs 2
     """
-    from synod.tools.sim import command
-
     raise SystemExit(command(seeds=seeds, jobs=jobs, start=start, seed=seed, json=as_json))

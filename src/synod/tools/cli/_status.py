@@ -20,6 +20,7 @@ import sys
 import textwrap
 import time
 from typing import Final
+lazy import shutil
 
 import click
 
@@ -28,6 +29,7 @@ from synod.base._internal import format_table
 from synod.client._internal import find_credentials
 from synod.runtime.dates import utc_time
 from synod.tools.common import DONE, UNAVAILABLE, format_duration
+lazy from synod.admin.findings import Observations, diagnose, english
 
 from ._options import Command, cell_options, flag
 from ._output import print_error, print_json
@@ -134,8 +136,6 @@ def _explanations(probes: list[Probe]) -> list[str]:
     """Return a line for each finding in `EXPLAINED`."""
     if all(one.status and one.status["readable"] for one in probes):
         return []
-    from synod.admin.findings import Observations, diagnose, english  # only here: the command must start quickly
-
     findings = diagnose(Observations(time.time_ns() // 1_000_000, probes)).findings
     return [f"{english(one.problem)}. {' '.join(map(english, one.advice))}" for one in findings if one.id in EXPLAINED]
 
@@ -143,8 +143,6 @@ def _explanations(probes: list[Probe]) -> list[str]:
 def _width() -> int:
     if not sys.stdout.isatty():
         return 1000
-    import shutil
-
     return shutil.get_terminal_size((1000, 24)).columns
 
 

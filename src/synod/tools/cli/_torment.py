@@ -6,6 +6,7 @@ from typing import Literal
 import click
 
 from synod.base import UserError
+lazy from synod.tools.torment import Options, command
 
 from ._options import Command, Seconds, flag, json_option, option, shared_cell
 
@@ -49,8 +50,6 @@ def torment(
 
     Example: synod torment --seconds 60 --replicas 5 --faults kill,pause,partition
     """
-    from synod.tools.torment import Options, command
-
     if check is None and not Path("/proc/self/fd").is_dir():
         raise UserError("`synod torment` needs Linux to inject faults. On this system, use `synod sim`.")
 

@@ -4,20 +4,18 @@ import asyncio
 import functools
 import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import click
 
 from synod.base import UserError
 from synod.client._internal import parse_hosts, split_chroot
+lazy from synod.core.replica import BACKUP, METRICS, READ, WRITE, Rights
 
 from ._interrupts import run
 from ._options import flag, option
 from ._output import print_error, report_errors
 from ._survey import StatusCredentials, ask, probe_cell
-
-if TYPE_CHECKING:
-    from synod.core.replica import Rights
 
 PROBE_S: Final = 2.0
 """How long to wait for a replica to say whether it requires a login."""
@@ -49,8 +47,6 @@ class Asked(NamedTuple):
         Raises:
             UserError: the options contradict each other or leave the rights open, or a path is unusable.
         """
-        from synod.core.replica import BACKUP, METRICS, READ, WRITE, Rights
-
         self._check(hosts)
         if not self.is_given:
             return before

@@ -5,7 +5,6 @@ Each command validates its path before it connects, so that an unreachable cell 
 
 import asyncio
 import sys
-from typing import TYPE_CHECKING
 
 import click
 
@@ -14,15 +13,12 @@ from synod.client import VALUE_BYTES_MAX
 from synod.runtime import platform
 from synod.runtime.files import MIB, FileTooLarge, read_file, read_stream
 from synod.wire import validate_path
+lazy from synod.client import Cell
+lazy from synod.wire import Stat
 
 from ._connect import with_cell
 from ._options import Command, argument, cell_options, flag, option
 from ._output import print_json
-
-if TYPE_CHECKING:
-    from synod.client import Cell
-    from synod.wire import Stat
-
 
 _TOO_LARGE = (
     f"the value has {{}} bytes, but the limit is {VALUE_BYTES_MAX}. Nothing was sent. Keep large data elsewhere, and "

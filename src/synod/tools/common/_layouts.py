@@ -6,6 +6,7 @@ from typing import Final
 
 from synod.base import UserError
 from synod.runtime.paths import is_regular_file, path_exists
+lazy from synod.core.storage import IDENTITY, find_rescued
 
 _DATA: Final = (".", "data", "replica/data", "replica-*/data")
 """Where a replica's own directory is: in that of `synod serve`, next to its config, with `--join`, and with `synod up`."""
@@ -15,8 +16,6 @@ _CONFIGS: Final = ("replica.toml", "synod.toml", "replica/synod.toml", "replica-
 
 def replicas_in(root: Path) -> list[Path]:
     """Return the own directory of each replica in a data directory."""
-    from synod.core.storage import IDENTITY, find_rescued
-
     for layout in _DATA:
         directories = {path.parent for path in _first_matches(root, str(Path(layout, "*")))}
         if found := sorted(data for data in directories if path_exists(data / IDENTITY) or find_rescued(data)):
@@ -29,8 +28,6 @@ def nodes_in(root: Path) -> list[Path]:
 
     Their names are arbitrary, so a parent of unrelated replicas looks the same. Never choose among them by their contents.
     """
-    from synod.core.storage import IDENTITY
-
     if any(is_regular_file(path) for path in _first_matches(root, IDENTITY, "replica.toml", "synod.toml", "lock")):
         return []  # the directory of one replica, or of a machine
     return [identity.parent for identity in _first_matches(root, f"*/{IDENTITY}")]

@@ -1,14 +1,11 @@
 """The records of the users that log in with a token, as a client reads them."""
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import NoNode
 from synod.wire import ACL, PERM_ALL
-
-if TYPE_CHECKING:
-    from synod.client import Cell
-
+lazy from synod.client import Cell
 
 USERS_PATH: Final = "/zookeeper/synod/users"
 """The znode above those of the users: `USERS` of `synod.core.replica`, which takes long to load."""

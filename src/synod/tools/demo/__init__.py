@@ -9,7 +9,7 @@ The clients discover the instances and balance the load with `synod.Transport`. 
 immediately releases the keys of an instance that was killed.
 """
 
-from ._processes import Replicas
-from ._run import run
+lazy from ._processes import Replicas
+lazy from ._run import run
 
 __all__ = ["Replicas", "run"]

@@ -17,6 +17,7 @@ from synod.admin import REQUEST_ERRORS, AdminClient, ReplicaStatus
 from synod.base import SynodError
 from synod.processes import ChildProcess
 from synod.runtime import platform
+lazy from synod.server import free_ports
 
 REPLICAS: Final = 3
 START_S: Final = 60.0
@@ -99,8 +100,6 @@ class Replicas:
     """A cell of three replicas, run by `synod up --restart`."""
 
     def __init__(self, directory: Path) -> None:
-        from synod.server import free_ports
-
         port = free_ports(REPLICAS).start
         options = ["--replicas", str(REPLICAS), "--client-port", str(port), "--data-dir", str(directory / "cell")]
         self._process = Process(

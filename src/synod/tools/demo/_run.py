@@ -17,6 +17,7 @@ from synod.formats.state import Layout
 from synod.framework.http.transport import http_module
 from synod.framework.state.cell import Quotas
 from synod.runtime import platform
+lazy from synod.server import event_loop, free_ports
 
 from ._app import SERVICE
 from ._history import History
@@ -116,8 +117,6 @@ class Demo:
         self._say(f"cell       {replicas.hosts}")
         for name, instance in self._instances.items():
             self._say(f"instance {name} {instance.address}")
-        from synod.server import event_loop
-
         with asyncio.Runner(loop_factory=event_loop()) as runner:
             gave_up = runner.run(self._load(replicas))
         code = self._audit(replicas)
@@ -148,8 +147,6 @@ class Demo:
     # -- instances -----------------------------------------------------------------------------------------
 
     def _start(self, hosts: str) -> None:
-        from synod.server import free_ports
-
         environment: dict[str, str] = {"SYNOD_DEMO_WITHOUT": self._broken or ""}
         if self._broken == "guard":
             # A missing guard shows only when an owner is late, so pause one owner of a busy key.

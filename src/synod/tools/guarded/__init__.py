@@ -8,31 +8,13 @@
 The three functions handle the signals of the process, report through their `warn` argument, and return an exit code.
 """
 
-from typing import TYPE_CHECKING
-
-from synod.tools.common import lazy_exports
-
-if TYPE_CHECKING:
-    from ._cron import run_cron
-    from ._entry import Entry
-    from ._job_log import report_job_log
-    from ._job_names import name_of, shown, znode_of
-    from ._lock import run_locked
-    from ._once import run_once
-    from ._time_limit import time_limit_of
-else:
-    __getattr__ = lazy_exports(
-        __name__,
-        {
-            "_cron": ["run_cron"],
-            "_entry": ["Entry"],
-            "_job_log": ["report_job_log"],
-            "_job_names": ["name_of", "shown", "znode_of"],
-            "_lock": ["run_locked"],
-            "_once": ["run_once"],
-            "_time_limit": ["time_limit_of"],
-        },
-    )
+lazy from ._cron import run_cron
+lazy from ._entry import Entry
+lazy from ._job_log import report_job_log
+lazy from ._job_names import name_of, shown, znode_of
+lazy from ._lock import run_locked
+lazy from ._once import run_once
+lazy from ._time_limit import time_limit_of
 
 __all__ = [
     "Entry",

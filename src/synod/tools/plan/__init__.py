@@ -4,10 +4,10 @@ Everything here is arithmetic on the user's `Requirements`. Start with `_planner
 latencies, `_availability` the downtime from machine failures, and `_costs` the CPU and memory that a replica needs.
 """
 
-from ._availability import Availability, availability
-from ._planner import Plan, Site, make_plan
-from ._requirements import ContendedLock, Requirements
-from ._text import as_text
+lazy from ._availability import Availability, availability
+lazy from ._planner import Plan, Site, make_plan
+lazy from ._requirements import ContendedLock, Requirements
+lazy from ._text import as_text
 
 __all__ = [
     "Availability",

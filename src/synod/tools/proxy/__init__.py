@@ -12,11 +12,11 @@ _processes   replaces that process without losing a connection
 _proxy       the loop that joins these parts: start here
 """
 
-from ._certificate import read_certificate
-from ._config import POLICIES
-from ._haproxy import find_haproxy
-from ._options import ProxyOptions, parse_fronts
-from ._proxy import current_config, run_proxy
+lazy from ._certificate import read_certificate
+lazy from ._config import POLICIES
+lazy from ._haproxy import find_haproxy
+lazy from ._options import ProxyOptions, parse_fronts
+lazy from ._proxy import current_config, run_proxy
 
 __all__ = [
     "POLICIES",

@@ -9,6 +9,10 @@ import ssl
 import warnings
 from pathlib import Path
 
+lazy from cryptography import x509
+lazy from cryptography.exceptions import UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
 from synod.base import UserError, text_of
 from synod.certs import Pem, private_key_in, whole_chain
 from synod.runtime.files import read_file
@@ -22,10 +26,6 @@ def read_certificate(chain_file: Path, key_file: Path | None) -> bytes:
     Raises:
         UserError: a file is unusable, or the key belongs to another certificate.
     """
-    from cryptography import x509
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key
-
     chain = "".join(whole_chain(_read_pem(chain_file, "--cert"))).encode()
     if not chain:
         raise UserError(

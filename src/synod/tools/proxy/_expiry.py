@@ -6,6 +6,8 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final, NamedTuple
 
+lazy from cryptography import x509
+
 _log: Final = logging.getLogger("synod.proxy")
 
 NOTICE: Final = timedelta(days=14)
@@ -61,8 +63,6 @@ class ExpiryWatch:
 
 
 def _validities(chain: bytes) -> list[_Validity]:
-    from cryptography import x509
-
     with warnings.catch_warnings(action="ignore"):  # about the oddities of old root certificates
         found = enumerate(x509.load_pem_x509_certificates(chain), 1)
         return [_Validity(position, one.not_valid_before_utc, one.not_valid_after_utc) for position, one in found]

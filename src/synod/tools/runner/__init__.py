@@ -9,33 +9,14 @@ The supervisor starts `python -m synod instance`, which may be another release. 
 between the two processes must therefore stay compatible. Start with `run_instances`.
 """
 
-from typing import TYPE_CHECKING
-
-from synod.tools.common import lazy_exports
-
-if TYPE_CHECKING:
-    from ._application import load
-    from ._instance import run_instance
-    from ._joined import Joined, join_cell
-    from ._launch import run_instances
-    from ._local_cell import LocalCell
-    from ._logging import configure_supervisor
-    from ._options import HANG_S, INTERNAL_PORTS, LINGER_S, START_S, InstanceOptions, RunOptions
-    from ._reload_socket import request_reload
-else:
-    __getattr__ = lazy_exports(
-        __name__,
-        {
-            "_application": ["load"],
-            "_instance": ["run_instance"],
-            "_joined": ["Joined", "join_cell"],
-            "_launch": ["run_instances"],
-            "_local_cell": ["LocalCell"],
-            "_logging": ["configure_supervisor"],
-            "_options": ["HANG_S", "INTERNAL_PORTS", "InstanceOptions", "LINGER_S", "RunOptions", "START_S"],
-            "_reload_socket": ["request_reload"],
-        },
-    )
+lazy from ._application import load
+lazy from ._instance import run_instance
+lazy from ._joined import Joined, join_cell
+lazy from ._launch import run_instances
+lazy from ._local_cell import LocalCell
+lazy from ._logging import configure_supervisor
+lazy from ._options import HANG_S, INTERNAL_PORTS, LINGER_S, START_S, InstanceOptions, RunOptions
+lazy from ._reload_socket import request_reload
 
 __all__ = [
     "HANG_S",

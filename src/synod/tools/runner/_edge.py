@@ -8,17 +8,16 @@ import asyncio
 import os
 from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.base import ConfigError, parse_address
 from synod.runtime.own_address import LOOPBACK
+lazy from synod.machine import EdgeMachine, ReplicaSupervisor
+lazy from synod.server import apply_override, free_ports
 
 from ._joined import Joined, check_settings
 from ._logging import log
 from ._supervisor import Supervisor
-
-if TYPE_CHECKING:
-    from synod.machine import ReplicaSupervisor
 
 Manager = Callable[[Supervisor], Coroutine[Any, Any, int]]
 """See `Supervisor.run`."""
@@ -38,8 +37,6 @@ def join_as_site(file: str, *, data_dir: str | None, settings: Sequence[str]) ->
     Raises:
         UserError: the file or a setting is invalid.
     """
-    from synod.machine import EdgeMachine
-
     if not file:
         raise ConfigError("--edge is empty. Nothing was started. Pass the file from `synod member add-edge`.")
     check_settings(settings, "--edge")
@@ -75,8 +72,6 @@ async def until_site_ends(machine: ReplicaSupervisor, manage: Manager, superviso
 
 def _listen_addresses(settings: Sequence[str]) -> dict[str, str]:
     """Return free loopback addresses for the replica, except where a valid setting names one."""
-    from synod.server import apply_override, free_ports
-
     kinds = ("client", "peer", "http")
     document = {"listen": {kind: f"{LOOPBACK}:{port}" for kind, port in zip(kinds, free_ports(3), strict=True)}}
     for setting in settings:

@@ -15,14 +15,14 @@ replayed exactly. Start with `_world.run_seed`.
 The history checkers are pure functions. `synod torment` uses them too, and they also work on your own histories.
 """
 
-from ._command import command
-from ._linearizability import NEVER, STEPS_MAX, Attempt, explain, linearizable, witnessed
-from ._lock_watch_checkers import Holding, Seen, exclusive, watches_ordered
-from ._oracles import Oracles
-from ._outcome import Outcome, Violation
-from ._plan import FAULTS, Plan
-from ._processes import Found, Process, Scenario, Simulation, check, run
-from ._world import World, never_fired, run_seed, summary
+lazy from ._command import command
+lazy from ._linearizability import NEVER, STEPS_MAX, Attempt, explain, linearizable, witnessed
+lazy from ._lock_watch_checkers import Holding, Seen, exclusive, watches_ordered
+lazy from ._oracles import Oracles
+lazy from ._outcome import Outcome, Violation
+lazy from ._plan import FAULTS, Plan
+lazy from ._processes import Found, Process, Scenario, Simulation, check, run
+lazy from ._world import World, never_fired, run_seed, summary
 
 __all__ = [
     "FAULTS",

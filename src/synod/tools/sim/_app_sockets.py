@@ -12,13 +12,12 @@ from collections import deque
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SECOND, Micros
 
-if TYPE_CHECKING:
-    from ._loop import SimulatedLoop
-    from ._world import World
+lazy from ._loop import SimulatedLoop
+lazy from ._world import World
 
 PORT_FIRST: Final = 20_000
 

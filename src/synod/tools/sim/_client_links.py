@@ -4,13 +4,12 @@ While a client is partitioned from a machine, everything that either sends is lo
 data breaks when the partition ends.
 """
 
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from synod.base import Micros
 
-if TYPE_CHECKING:
-    from ._machine import Machine
-    from ._world import World
+lazy from ._machine import Machine
+lazy from ._world import World
 
 
 class Endpoint(Protocol):

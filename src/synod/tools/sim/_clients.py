@@ -8,7 +8,7 @@ import base64
 import hashlib
 import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 from synod.base import MILLISECOND, Micros
 from synod.wire import (
@@ -57,10 +57,8 @@ from ._lock_watch_checkers import Event, Holding, Seen
 from ._quota_workload import QuotaWorkload
 from ._serializability import Transaction
 from ._workloads import HIDDEN, AclWorkload, PersistentWatchWorkload, TransactionWorkload
-
-if TYPE_CHECKING:
-    from ._machine import Machine
-    from ._world import World
+lazy from ._machine import Machine
+lazy from ._world import World
 
 LOCK: Final = "/lock"
 THINK: Final = 60 * MILLISECOND

@@ -4,14 +4,12 @@ A cell keeps working if only a minority of its disks is corrupted or wiped, so t
 No guarantee covers a rolled-back disk: only a plan that asks for `old_disks` has one.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SECOND, Configuration, Micros
 
 from ._machine import Machine
-
-if TYPE_CHECKING:
-    from ._world import World
+lazy from ._world import World
 
 MEETING_TIME: Final[Micros] = 300_000
 """Time without other faults after an older disk was put back, in which all replicas must connect."""

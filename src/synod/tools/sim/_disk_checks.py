@@ -5,14 +5,13 @@ simultaneously. The `Hello` and its response can be delayed, so the main connect
 Plans and events call such a handshake a `look`.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import MILLISECOND, Micros, RemoteProtocolError
 from synod.core.replica import RolledBackDisk
 
-if TYPE_CHECKING:
-    from ._machine import Machine
-    from ._world import World
+lazy from ._machine import Machine
+lazy from ._world import World
 
 LATE_WITHIN: Final = 600 * MILLISECOND
 """Maximum delay of a late hello, and of its answer."""

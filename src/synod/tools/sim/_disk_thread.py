@@ -2,15 +2,14 @@
 
 from collections import deque
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SECOND, Entry, Micros, NoSpace, Slot, StorageError
 from synod.core.disk_jobs import Job, JobRunner
 from synod.core.replica import DiskWrite, LogRead, Ready, Replica, SnapshotRead, SnapshotWrite, TransferWrite
 from synod.core.storage import Store
 
-if TYPE_CHECKING:
-    from ._machine import Machine
+lazy from ._machine import Machine
 
 DISK_FULL_RETRY: Final[Micros] = 500_000
 """Time until the next check for free space on a full disk."""

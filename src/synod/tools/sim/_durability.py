@@ -5,15 +5,14 @@ The checker sees every vote that a machine sends. Of the disk it knows only what
 
 import contextlib
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import BALLOT_ZERO, Ballot, Corruption, Entry, Slot
 from synod.core.paxos import Accepted, Promise, Slots, decode, encode
 from synod.core.replica import DiskWrite
 from synod.core.storage import Store
 
-if TYPE_CHECKING:
-    from ._machine import Machine
+lazy from ._machine import Machine
 
 _SLOTS: Final = encode(Slots(1, 0, snapshot=False, entries=()))[0]
 """The first byte of the messages that teach what was chosen."""

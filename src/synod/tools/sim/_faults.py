@@ -35,7 +35,7 @@ are:
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SECOND, Micros
 
@@ -44,9 +44,7 @@ from ._data_loss import DataLoss
 from ._machine import LEVEL_NEW, SEGMENT_BYTES, Machine
 from ._processes import Process
 from ._replacements import Replacements
-
-if TYPE_CHECKING:
-    from ._world import World
+lazy from ._world import World
 
 Fault = Callable[[Machine], None]
 

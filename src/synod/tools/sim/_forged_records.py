@@ -5,16 +5,14 @@ record layout is described in docs/internals/formats.md.
 """
 
 import struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from zlib import crc32
 
 from synod.wire import Reader, ReplyHeader, SetData
 
 from ._machine import BLOCK, DIRECTORY, SECTOR
-
-if TYPE_CHECKING:
-    from ._clients import Client
-    from ._machine import Machine
+lazy from ._clients import Client
+lazy from ._machine import Machine
 
 PATH: Final = "/forged"
 MARK: Final = b"<a forged value begins here>"

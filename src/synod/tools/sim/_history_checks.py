@@ -4,8 +4,6 @@ Each check combines what the clients did and saw with the final state on which t
 functions in `_linearizability`, `_serializability`, `_lock_watch_checkers` and `_acl_checker`.
 """
 
-from typing import TYPE_CHECKING
-
 from synod.core.tree import Tree
 
 from ._acl_checker import Access, admitted
@@ -13,9 +11,7 @@ from ._linearizability import Attempt, explain, witnessed
 from ._lock_watch_checkers import exclusive, watches_complete, watches_ordered
 from ._serializability import Transaction, serializable
 from ._workloads import HIDDEN
-
-if TYPE_CHECKING:
-    from ._world import World
+lazy from ._world import World
 
 
 def check_histories(world: World) -> None:

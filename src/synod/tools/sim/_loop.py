@@ -19,18 +19,15 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.base import SECOND, Clock, Micros, SynodError
 from synod.runtime.libraries import PYTHON, require
 
 from ._app_sockets import Listener, Socket, travel_time
 from ._app_threads import AppThread
-
-if TYPE_CHECKING:
-    from ._processes import Process
-    from ._world import World
-
+lazy from ._processes import Process
+lazy from ._world import World
 
 TURN: Final = 30
 """Maximum duration of a turn of a process, in microseconds."""

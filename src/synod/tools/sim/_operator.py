@@ -5,14 +5,12 @@ must reject those.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import MOVE_LEVEL, SECOND, Change, ConfigError, Configuration, Role
 
 from ._machine import Machine
-
-if TYPE_CHECKING:
-    from ._world import World
+lazy from ._world import World
 
 MEMBERS_MAX: Final = 7
 MOVES: Final = 0.2

@@ -18,7 +18,8 @@ Start with `Simulation.process`, then `run`.
 import random
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import asyncio
 
 from synod.base import MILLISECOND, SECOND, Micros, SynodError
 
@@ -26,11 +27,7 @@ from ._app_threads import sleep
 from ._loop import SimulatedLoop
 from ._outcome import Outcome, Violation
 from ._plan import Plan
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from ._world import World
+lazy from ._world import World, run_world
 
 PROCESS_FIRST: Final = 1_001
 """The number of the first process; lower numbers are the world's own clients."""
@@ -301,8 +298,6 @@ def run(
     Returns:
         The result. A failure is reported in its `violation`, and is not raised.
     """
-    from ._world import World, run_world
-
     if plan is None:  # a scenario expects an empty cell
         plan = replace(Plan.draw(random.Random(f"{seed}/plan")), restores=False)
     world = World(seed, replace(plan, clients=0))

@@ -4,7 +4,7 @@ No history checker covers these znodes. The replicas must agree on them at every
 the level itself. The comparison of their states and each tree's invariants check that.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.wire import (
     CREATE_CONTAINER,
@@ -20,8 +20,7 @@ from synod.wire import (
     SetData,
 )
 
-if TYPE_CHECKING:
-    from ._clients import Client
+lazy from ._clients import Client
 
 SHARE: Final = 0.1
 """The share of a client's requests that are of this kind."""

@@ -3,14 +3,12 @@
 Those that wait for an outcome advance virtual time themselves.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import MILLISECOND, SECOND, Micros
 
 from ._clients import Client
-
-if TYPE_CHECKING:
-    from ._world import World
+lazy from ._world import World
 
 EXPIRY_TIMEOUTS: Final = 12
 """Maximum time by which a dead client's session outlives its timeout, in election timeouts: twice the promised time when

@@ -14,14 +14,12 @@ initial members again, unless the cell has started.
 """
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import MILLISECOND, SECOND, Micros
 
 from ._machine import Disk, Machine
-
-if TYPE_CHECKING:
-    from ._world import World
+lazy from ._world import World
 
 Steps = Iterator[Micros]
 """A procedure: it yields the virtual time to wait before its next step."""

@@ -1,7 +1,7 @@
 """Starts a cell from the backup of an earlier one, and checks the guarantees of a restore."""
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SECOND, Configuration
 from synod.core.storage import Identity, MemoryFileSystem, begin_directory
@@ -9,9 +9,7 @@ from synod.core.tree import Tree
 from synod.wire import CREATE_EPHEMERAL, Create
 
 from ._machine import DIRECTORY
-
-if TYPE_CHECKING:
-    from ._world import World
+lazy from ._world import World
 
 KEPT: Final = "/restored"
 """The znode that the earlier cell has made. Its value is its path."""

@@ -9,14 +9,12 @@ Start with `on_step`, then `_lost_write`.
 
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import MILLISECOND, SECOND, Micros
 
 from ._machine import Machine
-
-if TYPE_CHECKING:
-    from ._world import World
+lazy from ._world import World
 
 Steps = Generator[Micros]
 """A scenario: it yields the virtual time to wait before its next step."""

@@ -4,7 +4,7 @@ Each records the history that its checker needs: `_serializability.serializable`
 `_lock_watch_checkers.watches_complete`. Each has a separate random stream, so that changing one does not affect the others.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import Micros
 from synod.wire import (
@@ -49,9 +49,7 @@ from ._acl_checker import OPEN, Access, AccessOutcome, Kind, Rule
 from ._linearizability import NEVER
 from ._lock_watch_checkers import Event, Span
 from ._serializability import Transaction
-
-if TYPE_CHECKING:
-    from ._clients import Client
+lazy from ._clients import Client
 
 HIDDEN: Final = "/hidden"
 NO_SUCH_VERSION: Final = 1_000_000

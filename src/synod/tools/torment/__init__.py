@@ -13,13 +13,13 @@ Start with `_run`: one run from an empty directory to the verdict.
   prints the verdict. The checker needs only the history, so `synod torment --check FILE` can repeat the check.
 """
 
-from ._checker import Finding, Verdict, check_history
-from ._fault_proxy import FaultProxy
-from ._history import History, Record, Recorded, read_history
-from ._namespaces import NetworkNamespaces, why_no_namespaces
-from ._network import CLIENTS, Addresses, Network
-from ._plan import FAULTS, Planned, draw_plan
-from ._run import Options, command
+lazy from ._checker import Finding, Verdict, check_history
+lazy from ._fault_proxy import FaultProxy
+lazy from ._history import History, Record, Recorded, read_history
+lazy from ._namespaces import NetworkNamespaces, why_no_namespaces
+lazy from ._network import CLIENTS, Addresses, Network
+lazy from ._plan import FAULTS, Planned, draw_plan
+lazy from ._run import Options, command
 
 __all__ = [
     "CLIENTS",

@@ -23,6 +23,7 @@ from typing import Final, cast
 
 from synod.base import RemoteProtocolError
 from synod.core.replica import Hello, decode_message
+lazy from synod.server import event_loop
 
 from ._network import CLIENTS, Addresses, Link
 from ._replicas import NotStarted
@@ -112,8 +113,6 @@ class FaultProxy:
         ready.wait()
 
     def _run(self, ready: threading.Event) -> None:
-        from synod.server import event_loop
-
         with asyncio.Runner(loop_factory=event_loop()) as runner:
             runner.run(self._serve(ready))
 

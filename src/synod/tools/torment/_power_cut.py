@@ -25,10 +25,9 @@ import struct
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from synod.core.storage import Ring
+lazy from synod.core.storage import Ring
 
 SECTOR: Final = 512
 

@@ -22,6 +22,8 @@ from synod.client._internal import credentials_in
 from synod.processes import ChildProcess, stop_all
 from synod.runtime.platform import stop_signal
 from synod.tools.torment import _clocks, _launch, _power_cut
+lazy from synod.core.storage import Identity, RealFileSystem, format_directory, new_disk_number
+lazy from synod.server import load_config
 
 from ._certificates import SUBJECT, Certificates
 from ._network import Network
@@ -178,9 +180,6 @@ class Replicas:
 
     def _make_disk(self, i: int) -> None:
         """Format the data directory, as `synod format` does."""
-        from synod.core.storage import Identity, RealFileSystem, format_directory, new_disk_number
-        from synod.server import load_config
-
         config = load_config(str(self._home(i) / "synod.toml"))
         identity = Identity(i, config.incarnation, config.configuration, new_disk_number())
         format_directory(RealFileSystem(), config.data_dir, identity)

@@ -12,7 +12,7 @@
 Read `_directory` first. docs/internals/decisions/storage.md gives the reasons.
 """
 
-from ._convert import Converted, convert
-from ._directory import Recovered, read_directory
+lazy from ._convert import Converted, convert
+lazy from ._directory import Recovered, read_directory
 
 __all__ = ["Converted", "Recovered", "convert", "read_directory"]

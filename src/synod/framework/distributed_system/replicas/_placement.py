@@ -23,14 +23,12 @@ import re
 import socket
 from collections.abc import Sequence
 from functools import cache
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 from synod.base import UserError, is_ip_address
 from synod.certs import SECRET, SECRET_FILE, require_keyring
 from synod.client._internal import find_credentials, secret_variable
-
-if TYPE_CHECKING:
-    from synod.machine import ParentMachine
+lazy from synod.machine import ParentMachine
 
 _log = logging.getLogger("synod.service")
 
@@ -83,8 +81,6 @@ def parent_machine(names: Sequence[str]) -> ParentMachine | None:
     Raises:
         UserError: the names are those of another cell, and there is no secret for it.
     """
-    from synod.machine import ParentMachine  # only here: other systems need not load it
-
     parent = ParentMachine.find()
     if parent is None or parent.listed_among(names):
         return parent

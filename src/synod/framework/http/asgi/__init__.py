@@ -13,15 +13,15 @@
 `_lazy_timeout`            a timeout that starts no timer unless the operation has to wait
 """
 
-from ._body_copies import with_disk_check
-from ._body_limit import checked_limit
-from ._bypasses import bypasses_of
-from ._causes import CAUSE_IN_SCOPE, name_of_cause, note_cause
-from ._effects import Effects, separate_commit
-from ._fencing_token import PAUSE_S, TOKEN_HEADER, run_with_token
-from ._held_success import HeldSuccess, ignored_retry, run_holding_success
-from ._idempotency_header import RESERVED_PREFIX, idempotency_key_of, rename_reserved_keys
-from ._layers import (
+lazy from ._body_copies import with_disk_check
+lazy from ._body_limit import checked_limit
+lazy from ._bypasses import bypasses_of
+lazy from ._causes import CAUSE_IN_SCOPE, name_of_cause, note_cause
+lazy from ._effects import Effects, separate_commit
+lazy from ._fencing_token import PAUSE_S, TOKEN_HEADER, run_with_token
+lazy from ._held_success import HeldSuccess, ignored_retry, run_holding_success
+lazy from ._idempotency_header import RESERVED_PREFIX, idempotency_key_of, rename_reserved_keys
+lazy from ._layers import (
     OWN_KEYS,
     SERVES_WSGI,
     check_application,
@@ -35,9 +35,9 @@ from ._layers import (
     no_application,
     root_of,
 )
-from ._lazy_timeout import DONE, awaited, finish_within, lazy_timeout
-from ._problems import APPLIED_HEADER, TOO_LARGE, UNAPPLIED, Problem, without_applied_header
-from ._types import (
+lazy from ._lazy_timeout import DONE, awaited, finish_within, lazy_timeout
+lazy from ._problems import APPLIED_HEADER, TOO_LARGE, UNAPPLIED, Problem, without_applied_header
+lazy from ._types import (
     LOAD_HEADER,
     READY_PATH,
     SAFE_METHODS,
@@ -48,7 +48,7 @@ from ._types import (
     Send,
     writes_by_method,
 )
-from ._upload import LEFT, STALLED, UPLOAD_S, BodyRejected, Upload
+lazy from ._upload import LEFT, STALLED, UPLOAD_S, BodyRejected, Upload
 
 __all__ = [
     "APPLIED_HEADER",

@@ -12,8 +12,8 @@ request may have been processed.
     the keys that a request's callers hold                `_call_chain`
 """
 
-from ._call_chain import chain_header, chain_of, own_chain, propagating_chain
-from ._client import (
+lazy from ._call_chain import chain_header, chain_of, own_chain, propagating_chain
+lazy from ._client import (
     CONNECT_S,
     LOCAL_RESOURCE_ERRORS,
     SECRET_HEADER,
@@ -24,8 +24,8 @@ from ._client import (
     keep_alive,
     peer_of,
 )
-from ._connection import Broken, NotSent, PeerResponse
-from ._forward import (
+lazy from ._connection import Broken, NotSent, PeerResponse
+lazy from ._forward import (
     CALLER_HEADER,
     FORWARD_HEADER,
     INTERNAL_HEADER_PREFIX,
@@ -36,13 +36,13 @@ from ._forward import (
     forward,
     restore_caller,
 )
-from ._link import BODY_BYTES_MAX, HELLO, LINK_VERSION, SETTLED, encode_request
-from ._link_owner import LinkServer
-from ._link_sender import Call, Link, Links
-from ._monitor import GONE_S, InstanceMonitor
-from ._parser import FAREWELL, Headers
-from ._port_secret import PortSecret
-from ._write_access import FUNCTIONS_PREFIX, caller_hash, hash_of_proof, prove_write_access, require_write_access
+lazy from ._link import BODY_BYTES_MAX, HELLO, LINK_VERSION, SETTLED, encode_request
+lazy from ._link_owner import LinkServer
+lazy from ._link_sender import Call, Link, Links
+lazy from ._monitor import GONE_S, InstanceMonitor
+lazy from ._parser import FAREWELL, Headers
+lazy from ._port_secret import PortSecret
+lazy from ._write_access import FUNCTIONS_PREFIX, caller_hash, hash_of_proof, prove_write_access, require_write_access
 
 __all__ = [
     "BODY_BYTES_MAX",

@@ -6,9 +6,9 @@
 `_rates`     the recent rates in those reports, and in those of workers
 """
 
-from ._paths import SERVICES, new_service_path, service_path
-from ._rates import WINDOW_S, Counts, Rates
-from ._reports import Reports
-from ._version import app_version
+lazy from ._paths import SERVICES, new_service_path, service_path
+lazy from ._rates import WINDOW_S, Counts, Rates
+lazy from ._reports import Reports
+lazy from ._version import app_version
 
 __all__ = ["SERVICES", "WINDOW_S", "Counts", "Rates", "Reports", "app_version", "new_service_path", "service_path"]

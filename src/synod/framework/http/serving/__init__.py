@@ -8,13 +8,13 @@
 `_supervisor`                      the channel to `synod run`
 """
 
-from ._address_watch import AddressWatch
-from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
-from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
-from ._internal_port import InternalPort
-from ._own_address import own_address
-from ._secret_renewal import SecretRenewal
-from ._supervisor import HAS_REPLICA, PIPE, PORT_SERVED, supervisor
+lazy from ._address_watch import AddressWatch
+lazy from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
+lazy from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
+lazy from ._internal_port import InternalPort
+lazy from ._own_address import own_address
+lazy from ._secret_renewal import SecretRenewal
+lazy from ._supervisor import HAS_REPLICA, PIPE, PORT_SERVED, supervisor
 
 __all__ = [
     "FINALIZER_IN_SCOPE",

@@ -27,7 +27,7 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from uvicorn import Config
 
@@ -51,12 +51,10 @@ from synod.runtime.http_protocol import HEAD_BYTES_MAX, LimitedProtocol
 from synod.runtime.listeners import finish_accepting
 from synod.runtime.platform import is_port_taken, reuse_address
 from synod.runtime.uvicorn_internals import ServerState
+lazy from synod.certs import Pair, Pem, add_certificate, self_signed
 
 from ._finalizer import with_true_end
 from ._instance_options import ports_text
-
-if TYPE_CHECKING:  # only a port with TLS needs that package
-    from synod.certs import Pair
 
 KEPT_S: Final = 60
 """Time after which an unused connection is closed: more than callers keep theirs (`peers._client.KEPT_S`)."""
@@ -419,14 +417,10 @@ class _ServerConnection(LimitedProtocol):
 
 
 def _new_certificate() -> Pair:
-    from synod.certs import self_signed
-
     return self_signed("synod instance")
 
 
 def _presenting(pair: Pair) -> ssl.SSLContext:
-    from synod.certs import Pem, add_certificate
-
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     add_certificate(context, Pem(pair.cert, "the certificate"), Pem(pair.key, "the key"))

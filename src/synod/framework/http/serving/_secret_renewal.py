@@ -14,15 +14,13 @@ live session as well.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.base import SynodError
 from synod.client._internal import access_version, has_logins
+lazy from synod.client import Cell
 
-if TYPE_CHECKING:
-    from synod.client import Cell
-
-    from ._internal_port import InternalPort
+lazy from ._internal_port import InternalPort
 
 POLL_S: Final = 1.0
 """Time between two checks. Each is one small read, in place of which an idle client would send pings."""

@@ -13,18 +13,18 @@
 `_load` has both ends of the header in which an instance reports its load.
 """
 
-from ._balancers import key_bytes
-from ._discovery import Discovery
-from ._load import LoadMeter, LoadReports, format_report, parse_report
-from ._outcomes import RequestProgress, classify_failure, http_module
-from ._pools import ABANDONED, LOCATION, make_client
-from ._registry import (
+lazy from ._balancers import key_bytes
+lazy from ._discovery import Discovery
+lazy from ._load import LoadMeter, LoadReports, format_report, parse_report
+lazy from ._outcomes import RequestProgress, classify_failure, http_module
+lazy from ._pools import ABANDONED, LOCATION, make_client
+lazy from ._registry import (
     decode_entry,
     encode_entry,
     is_address,
     registration_id_of,
 )
-from ._transport import Transport
+lazy from ._transport import Transport
 
 __all__ = [
     "ABANDONED",

@@ -22,8 +22,8 @@ from typing import Final
 
 from synod.framework.service.adapters import _django, _django_orm, _fastapi, _flask, _litestar, _starlette
 
-from ._bypass import APP_IN_SCOPE, BYPASSING, table_services
-from ._patch import NEEDED, Need, apply
+lazy from ._bypass import APP_IN_SCOPE, BYPASSING, table_services
+lazy from ._patch import NEEDED, Need, apply
 
 __all__ = ["APP_IN_SCOPE", "BYPASSING", "PATCHES", "adapt", "table_services"]
 

@@ -14,8 +14,8 @@ callers' connections, `_threads` to the thread pools, `_step_times` to the runni
 and `_read_ahead` to the bodies of waiting requests. `_dropped_writes` reports the writes that never ran.
 """
 
-from ._admission import Admission
-from ._step_times import STEP_TIMER_IN_SCOPE
-from ._threads import ThreadPools
+lazy from ._admission import Admission
+lazy from ._step_times import STEP_TIMER_IN_SCOPE
+lazy from ._threads import ThreadPools
 
 __all__ = ["STEP_TIMER_IN_SCOPE", "Admission", "ThreadPools"]

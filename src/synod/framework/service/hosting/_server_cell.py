@@ -22,6 +22,7 @@ from typing import Final
 from synod.client import Cell
 from synod.client._internal import allow_pauses, is_cell_named, is_simulated, offer_replacement
 from synod.runtime.forks import after_fork_in_child, notice_fork
+lazy from synod.server.embedded import NoPrivateDirectory, PrivateCell, find_directory
 
 from ._servers import is_lasting_server
 
@@ -95,8 +96,6 @@ class ServerCell:
             return self.hosts
 
     def _join(self) -> None:
-        from synod.server.embedded import NoPrivateDirectory, PrivateCell, find_directory
-
         try:
             directory = find_directory(Path.cwd())
         except NoPrivateDirectory as failure:

@@ -1,16 +1,16 @@
 """This process as an instance or a client of a service: how it joins, is reached, and leaves. Start with `_instance`."""
 
-from ._access import ServiceAccess
-from ._background import Background, close_backgrounds, test_fixtures
-from ._edge import EdgeLink
-from ._instance import LocalInstance
-from ._instance_keys import AutomaticKey
-from ._instance_settings import InstanceSettings
-from ._lifecycle import InstanceLifecycle, respond_to_health_check
-from ._models import CHANGE_ADVICE, RENAME_ADVICE, Model, declared_models
-from ._stored_keys import recorded_spellings
-from ._traffic import Meter, Traffic
-from ._websocket_start import WebSocketStart
+lazy from ._access import ServiceAccess
+lazy from ._background import Background, close_backgrounds, test_fixtures
+lazy from ._edge import EdgeLink
+lazy from ._instance import LocalInstance
+lazy from ._instance_keys import AutomaticKey
+lazy from ._instance_settings import InstanceSettings
+lazy from ._lifecycle import InstanceLifecycle, respond_to_health_check
+lazy from ._models import CHANGE_ADVICE, RENAME_ADVICE, Model, declared_models
+lazy from ._stored_keys import recorded_spellings
+lazy from ._traffic import Meter, Traffic
+lazy from ._websocket_start import WebSocketStart
 
 __all__ = [
     "CHANGE_ADVICE",

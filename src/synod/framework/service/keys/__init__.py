@@ -13,9 +13,9 @@ Tables have a `Saver` and an `Attempt` of their own. The two sides share parts, 
 of a base class. A service with both tables and keys uses the classes of this package.
 """
 
-from ._functions import FunctionDecorator, KeyedFunction, new_call
-from ._instance import KeyedInstance
-from ._unsaved_changes import refuse_outdated_list
-from ._view import Page, View
+lazy from ._functions import FunctionDecorator, KeyedFunction, new_call
+lazy from ._instance import KeyedInstance
+lazy from ._unsaved_changes import refuse_outdated_list
+lazy from ._view import Page, View
 
 __all__ = ["FunctionDecorator", "KeyedFunction", "KeyedInstance", "Page", "View", "new_call", "refuse_outdated_list"]

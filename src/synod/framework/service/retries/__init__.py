@@ -1,12 +1,12 @@
 """Recognizes the retry of a request, and finds what its first attempt returned. Start with `_idempotency`."""
 
-from ._credentials import caller_of, fingerprint_of
-from ._idempotency import hide_automatic_key, ids_of
-from ._lifetime import Lifetime, request_id
-from ._request_calls import CURRENT_CALLS, NumberedCalls, RequestCalls
-from ._retry_record import RetryRecord
-from ._sent_writes import SentWrites
-from ._stored_response import (
+lazy from ._credentials import caller_of, fingerprint_of
+lazy from ._idempotency import hide_automatic_key, ids_of
+lazy from ._lifetime import Lifetime, request_id
+lazy from ._request_calls import CURRENT_CALLS, NumberedCalls, RequestCalls
+lazy from ._retry_record import RetryRecord
+lazy from ._sent_writes import SentWrites
+lazy from ._stored_response import (
     BODY_BYTES_MAX,
     RECORD_BYTES_MAX,
     RESULT_BYTES_MAX,

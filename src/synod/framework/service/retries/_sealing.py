@@ -9,12 +9,11 @@ A sealed record is `_HEAD`, a nonce of 12 bytes, and the record in AES-GCM.
 
 import hashlib
 from functools import cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from synod.framework.runs import GENERATED_KEY_PREFIX
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 _HEAD: Final = b'["sealed",502,[["synod-request","sealed"]]]\n'
 _NONCE_BYTES: Final = 12
@@ -43,6 +42,4 @@ def _key_of(idempotency_key: str) -> bytes:
 
 @cache
 def _cipher() -> type[AESGCM]:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
     return AESGCM

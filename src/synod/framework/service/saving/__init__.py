@@ -8,13 +8,13 @@
 `framework.service.keys` has another `Saver` and another `Attempt`, and shares the rest.
 """
 
-from ._decision import REPEAT_ELSEWHERE
-from ._errors import problem_of
-from ._response import SavingResponse, current_response
-from ._saver import Saver
-from ._storage import Storage, begin_delivery, respond_as_delivered
-from ._table_reads import read_tables
-from ._table_saver import TableSaver
+lazy from ._decision import REPEAT_ELSEWHERE
+lazy from ._errors import problem_of
+lazy from ._response import SavingResponse, current_response
+lazy from ._saver import Saver
+lazy from ._storage import Storage, begin_delivery, respond_as_delivered
+lazy from ._table_reads import read_tables
+lazy from ._table_saver import TableSaver
 
 __all__ = [
     "REPEAT_ELSEWHERE",

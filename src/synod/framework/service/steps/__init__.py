@@ -1,9 +1,9 @@
 """Takes a write to the owner of its key, and runs it there. Start with `_loops`, then `_steps`."""
 
-from ._failures import FAILURES, respond_to_failure
-from ._loops import plain_write, serve_write, storage_of, stored_call_write
-from ._response_guard import with_connection_close
-from ._unprotected import UnprotectedWrites, run_without_key
+lazy from ._failures import FAILURES, respond_to_failure
+lazy from ._loops import plain_write, serve_write, storage_of, stored_call_write
+lazy from ._response_guard import with_connection_close
+lazy from ._unprotected import UnprotectedWrites, run_without_key
 
 __all__ = [
     "FAILURES",

@@ -4,11 +4,11 @@
 passes its saves through `state.saves.Saves`.
 """
 
-from synod.framework.tables import Restart, forced_restarts
+lazy from synod.framework.tables import Restart, forced_restarts
 
-from ._attempt import CURRENT_ATTEMPT, Attempt, AttemptHandler, OwnKey
-from ._progress import Progress, Reason
-from ._thread_pools import adapt_thread_pools
+lazy from ._attempt import CURRENT_ATTEMPT, Attempt, AttemptHandler, OwnKey
+lazy from ._progress import Progress, Reason
+lazy from ._thread_pools import adapt_thread_pools
 
 __all__ = [
     "CURRENT_ATTEMPT",

@@ -12,14 +12,14 @@ a state's restore from a backup             `_restore`
 the list, retry and drop of stored calls    `_call_admin`
 """
 
-from ._admin import StateAdmin, state_names
-from ._call_admin import all_calls, drop_call, find_calls, retry_call
-from ._changes import change_keys, import_live, is_live
-from ._handoff import APPLY_S, EditTaker, submit_edit
-from ._lines import line_of, line_of_call, parse_lines, parse_state
-from ._members import distinct_warnings, review_conversions, review_members
-from ._offline_checks import KeyChange
-from ._restore import StateRestore, is_state_root
+lazy from ._admin import StateAdmin, state_names
+lazy from ._call_admin import all_calls, drop_call, find_calls, retry_call
+lazy from ._changes import change_keys, import_live, is_live
+lazy from ._handoff import APPLY_S, EditTaker, submit_edit
+lazy from ._lines import line_of, line_of_call, parse_lines, parse_state
+lazy from ._members import distinct_warnings, review_conversions, review_members
+lazy from ._offline_checks import KeyChange
+lazy from ._restore import StateRestore, is_state_root
 
 __all__ = [
     "APPLY_S",

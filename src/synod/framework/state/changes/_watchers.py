@@ -20,7 +20,7 @@ import copy
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.base import QuotaExceeded
 from synod.client import Unavailable
@@ -32,9 +32,7 @@ from synod.framework.state.models import EMPTY
 
 from ._change_signals import PAUSE_S, RETRY_S, CellSignals
 from ._shared_client import SharedClient
-
-if TYPE_CHECKING:
-    from ._postgres_signals import PostgresSignals
+lazy from ._postgres_signals import PostgresSignals
 
 CHECK_S: Final = 10.0
 """Maximum time between two reads of a key, so that an unreachable store does not look like an unchanged key."""
@@ -233,6 +231,4 @@ class Subscription:
 def _signals_of(located: LocatedStore) -> CellSignals | PostgresSignals:
     if isinstance(located.store, CellStore):
         return CellSignals(located.store)
-    from ._postgres_signals import PostgresSignals
-
     return PostgresSignals(located.store.cell, located.store.rows)

@@ -10,10 +10,10 @@ the save of a write that holds its key         `_entry`
 stored calls, and why each is applied once     `_calls`
 """
 
-from ._calls import CALL_BYTES_MAX, CALLS_MAX, NEVER_MS, CallSender, CallTable, Delivery, read_functions
-from ._committer import COMMIT_BYTES_MAX, Collision, Commit, Committer, TableContended
-from ._entry import StoredEntry
-from ._plan import (
+lazy from ._calls import CALL_BYTES_MAX, CALLS_MAX, NEVER_MS, CallSender, CallTable, Delivery, read_functions
+lazy from ._committer import COMMIT_BYTES_MAX, Collision, Commit, Committer, TableContended
+lazy from ._entry import StoredEntry
+lazy from ._plan import (
     GUARDS,
     VALUE_GUARDS,
     Backend,
@@ -25,7 +25,7 @@ from ._plan import (
     guard_of,
     is_same_state,
 )
-from ._proofs import (
+lazy from ._proofs import (
     Narrowing,
     Proof,
     QueriesChanged,
@@ -40,7 +40,7 @@ from ._proofs import (
     prepare_proofs,
     voided_proofs,
 )
-from ._store import RESPONSE_KEPT_S, Borrowed, Entry, EntryLoader, Holder, Identity, Loan, Slot, Store, kept_s_of
+lazy from ._store import RESPONSE_KEPT_S, Borrowed, Entry, EntryLoader, Holder, Identity, Loan, Slot, Store, kept_s_of
 
 __all__ = [
     "CALLS_MAX",

@@ -2,15 +2,13 @@
 
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from synod.formats.state import RequestId, StoredCall
 from synod.framework.runs import Run
 
 from ._calls import CallTable, Delivery
-
-if TYPE_CHECKING:
-    from ._entry import StoredEntry
+lazy from ._entry import StoredEntry
 
 RESPONSE_KEPT_S: Final = 600.0
 """How long the response to a request with an `Idempotency-Key` is kept. A later retry is applied again."""

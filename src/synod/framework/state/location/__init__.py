@@ -10,14 +10,14 @@ which keys a service had at its latest start  `_shapes`
 the schemas of its tables and views           `_schemas`
 """
 
-from synod.formats.state import pattern_of
+lazy from synod.formats.state import pattern_of
 
-from ._located_store import LocatedStore
-from ._locator import Locator
-from ._options import TTL_S_MAX, TTL_S_MIN, StateOptions, open_store, options_of, reader_of
-from ._reader import StateReader
-from ._schemas import Checker, accept_release, checker_of, read_schemas, write_schemas
-from ._shapes import forget_releases, keys_of_shapes, record_shapes, recorded_shapes
+lazy from ._located_store import LocatedStore
+lazy from ._locator import Locator
+lazy from ._options import TTL_S_MAX, TTL_S_MIN, StateOptions, open_store, options_of, reader_of
+lazy from ._reader import StateReader
+lazy from ._schemas import Checker, accept_release, checker_of, read_schemas, write_schemas
+lazy from ._shapes import forget_releases, keys_of_shapes, record_shapes, recorded_shapes
 
 __all__ = [
     "TTL_S_MAX",

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from synod.base import (
     NoAuth,
@@ -20,11 +19,10 @@ from synod.formats.state import CELL, HAS_CALLS, POSTGRESQL, Layout, Location, R
 from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.cell import REQUEST_S, WITH_TABLES, CellCommits, CellStore, Member
 from synod.framework.state.commit import CallTable, Committer, Delivery, Holder, Lifetimes, Loan, Narrowing, StoredEntry
+lazy from synod.framework.state import postgres
+lazy from synod.framework.state.postgres import CallReport, PostgresCommits, PostgresStore
 
 from ._locator import COMMAND, LEAVE_S, MAINTENANCE, WITHOUT_TABLES, Locator
-
-if TYPE_CHECKING:
-    from synod.framework.state.postgres import CallReport, PostgresStore
 
 
 class LocatedStore:
@@ -68,8 +66,6 @@ class LocatedStore:
         self._joining = asyncio.Lock()
         self._report: CallReport | None = None
         if not isinstance(store, CellStore):
-            from synod.framework.state import postgres
-
             self._report = postgres.CallReport(self._cell, locator.layout, store.rows)
 
     async def open(self) -> None:
@@ -179,8 +175,6 @@ class LocatedStore:
         store, lifetimes = self.store, lambda key: self.lifetimes(key)
         if isinstance(store, CellStore):
             return Committer(CellCommits(store, self, lifetimes))
-        from synod.framework.state.postgres import PostgresCommits
-
         return Committer(PostgresCommits(store, lifetimes, has_tables=self._has_tables))
 
     async def read(self, key: str) -> bytes:

@@ -11,13 +11,13 @@ the fast path for pydantic models         `_native_view`
 warnings about a class                    `_warnings`
 """
 
-from ._assignments import listen_to_assignments, watch_assignments
-from ._defaults import could_be, fields_of, missing_fields, possible_renames, shown_defaults
-from ._encoding import EMPTY, STATE_BYTES_MAX, check_size, decode, encode, encode_and_copy, to_text
-from ._native_view import NativeView
-from ._typed import ModelView, as_model, check_model
-from ._unknown_fields import origins
-from ._working_copy import WorkingCopy
+lazy from ._assignments import listen_to_assignments, watch_assignments
+lazy from ._defaults import could_be, fields_of, missing_fields, possible_renames, shown_defaults
+lazy from ._encoding import EMPTY, STATE_BYTES_MAX, check_size, decode, encode, encode_and_copy, to_text
+lazy from ._native_view import NativeView
+lazy from ._typed import ModelView, as_model, check_model
+lazy from ._unknown_fields import origins
+lazy from ._working_copy import WorkingCopy
 
 __all__ = [
     "EMPTY",

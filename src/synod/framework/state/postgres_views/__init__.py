@@ -5,6 +5,6 @@
 `_misjudged_values` finds the values that the indexes of 0.11.0 cannot serve.
 """
 
-from ._view_postgres import PostgresViews
+lazy from ._view_postgres import PostgresViews
 
 __all__ = ["PostgresViews"]

@@ -5,14 +5,12 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.framework.state.changes import Page
 
 from ._view_query import Query, ViewSpec
-
-if TYPE_CHECKING:
-    from ._view_tables import Tables
+lazy from ._view_tables import Tables
 
 _SLOW_S: Final = 0.01
 """Processor time of a slow statement. All other queries wait for it."""

@@ -6,7 +6,7 @@
 Start with `Contention`, which lasts for all attempts of one transaction.
 """
 
-from ._contention import Contention, Popularity
-from ._turns import Turns
+lazy from ._contention import Contention, Popularity
+lazy from ._turns import Turns
 
 __all__ = ["Contention", "Popularity", "Turns"]

@@ -9,9 +9,9 @@
 Start with `HeldSql`. `service.adapters` has the patches that call it. This package does not import Django.
 """
 
-from ._held_sql import CURRENT_SQL, HeldSql, Hook
-from ._held_transaction import HeldTransaction, Twin
-from ._instances import Instances
-from ._sqlite import prepare_sqlite
+lazy from ._held_sql import CURRENT_SQL, HeldSql, Hook
+lazy from ._held_transaction import HeldTransaction, Twin
+lazy from ._instances import Instances
+lazy from ._sqlite import prepare_sqlite
 
 __all__ = ["CURRENT_SQL", "HeldSql", "HeldTransaction", "Hook", "Instances", "Twin", "prepare_sqlite"]

@@ -10,7 +10,7 @@
 Start with `Snapshot`.
 """
 
-from ._arguments import Arguments
-from ._snapshot import Change, Snapshot
+lazy from ._arguments import Arguments
+lazy from ._snapshot import Change, Snapshot
 
 __all__ = ["Arguments", "Change", "Snapshot"]

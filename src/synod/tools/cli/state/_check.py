@@ -1,6 +1,7 @@
 """`synod state NAME --check` and `--accept-release`: whether the stored records fit the models of tables and views."""
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Sequence
 
 from synod.base import UserError, printable, shortened
 from synod.formats.state import pattern_of
@@ -8,13 +9,9 @@ from synod.framework.service._internal import CHANGE_ADVICE, RENAME_ADVICE, Mode
 from synod.framework.state.bulk import KEYS
 from synod.framework.state.location import accept_release, checker_of, read_schemas
 from synod.tools.cli._output import print_error
+lazy from synod.framework.state.admin import StateAdmin
 
 from ._import import load_service
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from synod.framework.state.admin import StateAdmin
 
 _EXAMPLES_MAX: Final = 1000
 """Of each model, with `--json`."""

@@ -1,16 +1,14 @@
 """Tells an operator when a key expires."""
 
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from synod.base import NoNode
 from synod.client._internal import agreed_time
 from synod.formats.state import CELL
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.cell import expires_at, expiry_of
-
-if TYPE_CHECKING:
-    from synod.framework.state.postgres import PostgresRows
+lazy from synod.framework.state.postgres import PostgresRows
 
 
 async def describe_expiry(admin: StateAdmin, key: str) -> str | None:

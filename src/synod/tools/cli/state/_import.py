@@ -15,6 +15,7 @@ from synod.framework.state.location import TTL_S_MAX, pattern_of
 from synod.runtime.files import MIB, FileTooLarge, read_file, read_stream
 from synod.tools.cli._operator_name import operator_name
 from synod.tools.cli._output import print_error
+lazy from synod.tools.runner import load
 
 from ._keys import respell
 
@@ -40,8 +41,6 @@ def read_rows(file: str, name: str, ttl_s: float | None, progress: Progress) -> 
 
 def load_service(app: str, name: str) -> Service:
     """Import the application that `--app` names."""
-    from synod.tools.runner import load
-
     with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
         service = load(app)[1]
     if service.name != name:

@@ -16,7 +16,7 @@ import re
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.base import STATE_PATH, NoNode, SynodError, UserError, printable
 from synod.client._internal import split_chroot
@@ -30,9 +30,7 @@ from synod.framework.state.postgres import PostgresRows
 from synod.tools.backup import name_of, open_backup
 from synod.tools.cli._backup import FIND_S, backups_of
 from synod.tools.cli._operator import connected
-
-if TYPE_CHECKING:
-    from synod.core.storage import BackupReader
+lazy from synod.core.storage import BackupReader
 
 WithAdmin = Callable[[Callable[[StateAdmin], Awaitable[Any]]], Any]
 """Runs a function in a new session of the cell, and returns its result."""

@@ -14,10 +14,10 @@ A request passes these modules in this order:
     `_claim`         the caller's end of one exchange
 """
 
-from ._call import Call, prepare_call
-from ._known_worker import KnownWorker
-from ._pools import Pools
-from ._sender import Sender
-from ._typed_outcome import typed_outcome
+lazy from ._call import Call, prepare_call
+lazy from ._known_worker import KnownWorker
+lazy from ._pools import Pools
+lazy from ._sender import Sender
+lazy from ._typed_outcome import typed_outcome
 
 __all__ = ["Call", "KnownWorker", "Pools", "Sender", "prepare_call", "typed_outcome"]

@@ -12,9 +12,9 @@ Start with the first two:
     `_invocation`  a running handler, which is also the caller of its nested requests
 """
 
-from ._channel import LARGE_BYTES, PAYLOAD_BYTES_MAX, Channel, Closed, Frame, Silent
-from ._decisions import GRACE_S, STEPS, Action, Event, Phase, is_last_resort, keep_slot_s, slot_wait_s
-from ._frames import (
+lazy from ._channel import LARGE_BYTES, PAYLOAD_BYTES_MAX, Channel, Closed, Frame, Silent
+lazy from ._decisions import GRACE_S, STEPS, Action, Event, Phase, is_last_resort, keep_slot_s, slot_wait_s
+lazy from ._frames import (
     PROTOCOL_VERSION,
     RESULT_HEAD,
     REVISION,
@@ -28,11 +28,11 @@ from ._frames import (
     Reason,
     session_end_s,
 )
-from ._invocation import Invocation, current_invocation
-from ._lines import DURATIONS_KEPT, UNLIMITED, Line, Patience, Slots
-from ._registry import Registry, RegistryNode
-from ._types import HandlerTypes, Refused, decode_typed, encode_converted, result_type
-from ._values import NotPlain, decode_value, encode_value
+lazy from ._invocation import Invocation, current_invocation
+lazy from ._lines import DURATIONS_KEPT, UNLIMITED, Line, Patience, Slots
+lazy from ._registry import Registry, RegistryNode
+lazy from ._types import HandlerTypes, Refused, decode_typed, encode_converted, result_type
+lazy from ._values import NotPlain, decode_value, encode_value
 
 __all__ = [
     "DURATIONS_KEPT",

@@ -13,6 +13,6 @@ Its modules, from the outside in:
     `_runner`      calls the handler in a thread or a task
 """
 
-from ._process import OwnWorkers
+lazy from ._process import OwnWorkers
 
 __all__ = ["OwnWorkers"]

@@ -1,5 +1,5 @@
 """Loads the state of a write's key before the application runs, and saves it before the response. Start with `_saver`."""
 
-from ._saver import KeyedSaver
+lazy from ._saver import KeyedSaver
 
 __all__ = ["KeyedSaver"]

@@ -1,6 +1,6 @@
 """Writes to one key that share a commit (`_pipeline`)."""
 
-from ._pipeline import Pipelines, Stage
+lazy from ._pipeline import Pipelines, Stage
 
 __all__ = [
     "Pipelines",

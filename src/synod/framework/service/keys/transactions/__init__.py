@@ -19,10 +19,10 @@ With `atomic=True`, a write without a key is a transaction too. Otherwise, the k
 commit separately, and a failed transfer could keep its debit.
 """
 
-from ._attempt import KeyedAttempt, current_savepoint
-from ._borrowing import Borrower
-from ._held_keys import HeldKeys
-from ._lending import Hold, lend, lend_to_peer
-from ._savepoint import Savepoint
+lazy from ._attempt import KeyedAttempt, current_savepoint
+lazy from ._borrowing import Borrower
+lazy from ._held_keys import HeldKeys
+lazy from ._lending import Hold, lend, lend_to_peer
+lazy from ._savepoint import Savepoint
 
 __all__ = ["Borrower", "HeldKeys", "Hold", "KeyedAttempt", "Savepoint", "current_savepoint", "lend", "lend_to_peer"]

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
@@ -15,8 +15,7 @@ from synod.framework.state.commit import Loan
 from synod.framework.state.saves import CURRENT_SAVES, KeyState, Saves
 from synod.framework.tables import Phase
 
-if TYPE_CHECKING:
-    from ._attempt import KeyedAttempt
+lazy from ._attempt import KeyedAttempt
 
 CURRENT: Final[ContextVar[Savepoint | None]] = ContextVar("synod_savepoint", default=None)
 """That of the running function. The handler's own is created on first use."""
