@@ -23,19 +23,19 @@ from synod.base import (
 from synod.client._cell import Cell, SessionInfo
 from synod.client.connection import _fork
 from synod.client.fences._fenced_writes import fenced
-from synod.client.limits._limit import WithoutCell
-from synod.client.locks._claim import Claim
 from synod.client.protocol._pending import State
 from synod.client.protocol._session import DEFAULT_SESSION_TIMEOUT_MS, DEFAULT_TIMEOUT_S
 from synod.client.znodes._orphans import UnconfirmedCreate, delete_created, ephemerals_of
 from synod.client.znodes._watch import Change, Changes
 from synod.wire import ACL, OPEN_ACL, Stat
 from synod.wire import Change as WireChange
+lazy from synod.client.limits._limit import WithoutCell
+lazy from synod.client.locks._claim import Claim
 
-from ._claim import BlockingClaim
-from ._limit import BlockingLimit
 from ._lock import BlockingElection, BlockingLock
 from ._threads import LoopEnded, LoopThread, close_at_end, end_other_tasks, leave_at_end, must_not_wait
+lazy from ._claim import BlockingClaim
+lazy from ._limit import BlockingLimit
 
 _CLOSE_S: Final = 5.0
 """Maximum time in seconds that `close`, or the end of the program, waits for an event loop that a watcher blocks."""

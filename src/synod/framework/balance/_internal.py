@@ -1,5 +1,5 @@
 """What other packages use of the balancer. `synod.balance` publishes every name of the package itself."""
 
-from ._view import AliasedView
+lazy from ._view import AliasedView
 
 __all__ = ["AliasedView"]

@@ -21,11 +21,11 @@ from synod.framework.state.location import LocatedStore
 from synod.framework.state.models import EMPTY, decode
 from synod.wire import VERSION_ANY
 
-from ._system_connection import SystemConnection
 from .direct_writes import Turn
 from .locks import HeldLock, Refusal, not_acquired
 from .replicas import check_replaceable, state_key
 from .requests import WriteOptions
+lazy from ._system_connection import SystemConnection
 
 
 class LockedKey:

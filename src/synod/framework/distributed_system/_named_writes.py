@@ -9,7 +9,6 @@ from synod.base import LockLost, NotApplied, UserError
 from synod.framework.key_locks import Key, key_bytes
 
 from ._locked_keys import KeyExpired, LockedKey, lock_key, save_keys
-from ._system_connection import SystemConnection
 from .backends import NOT_STARTED
 from .direct_writes import GRACE_S, Verdict, measure_turn
 from .locks import Refusal, not_acquired
@@ -26,6 +25,7 @@ from .requests import (
     not_changed,
     with_loss_logged,
 )
+lazy from ._system_connection import SystemConnection
 
 _TIMEOUT_S_MIN: Final = 0.05
 """A write with a shorter timeout takes the lock, which has rules for a timeout that ends during a round trip."""

@@ -7,8 +7,8 @@ from synod.base import UserError
 from synod.client._internal import waiting
 from synod.framework.picking import PolicyChoice
 
-from ._system_connection import SystemConnection
 from .nodes import Handler, Node, as_listed, named
+lazy from ._system_connection import SystemConnection
 
 NODES_ARE_READ_ONLY: Final = "system.nodes cannot be assigned. Call system.add_node(node) or system.remove_node(node)."
 

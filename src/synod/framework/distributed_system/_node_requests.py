@@ -14,7 +14,6 @@ from synod.framework.state.commit import StoredEntry
 from synod.framework.state.location import LocatedStore
 from synod.framework.state.saves import Saves, saves_of, without_saves
 
-from ._system_connection import SystemConnection
 from .backends import NOT_STARTED
 from .locks import Fences, HeldLock, Refusal, fences_of_caller
 from .nodes import check_request, token_set
@@ -30,6 +29,7 @@ from .requests import (
     with_loss_logged,
     write_options_of,
 )
+lazy from ._system_connection import SystemConnection
 
 
 class RequestState:

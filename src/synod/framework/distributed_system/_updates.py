@@ -32,10 +32,10 @@ from synod.runtime.background import reported
 from ._changes import Change
 from ._locked_keys import LockedKey, lock_for_update, save_keys
 from ._loop_thread import SystemLoop
-from ._system_connection import SystemConnection
 from .locks import HeldLock, Refusal, not_acquired
 from .replicas import encode_value, state_key, value_in
 from .requests import RequestDeadline, WriteOptions, confirmed, not_changed
+lazy from ._system_connection import SystemConnection
 
 _SHARE_S: Final = 0.1
 """Long enough for dozens of threads on a busy machine, and short beside the timeout of another process."""

@@ -19,8 +19,8 @@ from synod.framework.state.changes import Feed, FeedSubscription, Shared, Subscr
 from synod.framework.state.models import decode
 
 from ._open_system import OpenSystem
-from ._system_connection import SystemConnection
 from .replicas import key_of, state_key, value_in
+lazy from ._system_connection import SystemConnection
 
 _RETRY_S: Final = 0.5
 

@@ -1,10 +1,10 @@
 """What the commands and the runner use of a service. `synod.service` publishes every name of the package itself."""
 
-from synod.framework.http.asgi import READY_PATH
-from synod.framework.http.serving import HAS_REPLICA, PORT_SERVED, served_directly
+lazy from synod.framework.http.asgi import READY_PATH
+lazy from synod.framework.http.serving import HAS_REPLICA, PORT_SERVED, served_directly
 
-from ._django_sessions import DjangoSession, SessionTable
-from ._service import (
+lazy from ._django_sessions import DjangoSession, SessionTable
+lazy from ._service import (
     all_services,
     follow_drain,
     http_entry,
@@ -15,9 +15,9 @@ from ._service import (
     tables_of,
     use_admission,
 )
-from .admission import ThreadPools
-from .hosting import SUPERVISOR_CELL, server_cell
-from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
+lazy from .admission import ThreadPools
+lazy from .hosting import SUPERVISOR_CELL, server_cell
+lazy from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
 
 __all__ = [
     "CHANGE_ADVICE",

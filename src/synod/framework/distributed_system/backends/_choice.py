@@ -4,11 +4,11 @@ from synod.client._internal import is_at_edge
 from synod.framework.distributed_system.replicas import place
 
 from ._backend import Backend
-from ._configured import ConfiguredBackend
-from ._edge import EdgeBackend
-from ._in_process import InProcessBackend
-from ._machines import MachineBackend
 from ._options import SystemOptions
+lazy from ._configured import ConfiguredBackend
+lazy from ._edge import EdgeBackend
+lazy from ._in_process import InProcessBackend
+lazy from ._machines import MachineBackend
 
 
 def choose_backend(options: SystemOptions) -> Backend:

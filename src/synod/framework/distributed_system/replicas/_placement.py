@@ -26,8 +26,8 @@ from functools import cache
 from typing import Final, Literal
 
 from synod.base import UserError, is_ip_address
-from synod.certs import SECRET, SECRET_FILE, require_keyring
 from synod.client._internal import find_credentials, secret_variable
+lazy from synod.certs import SECRET, SECRET_FILE, require_keyring
 lazy from synod.machine import ParentMachine
 
 _log = logging.getLogger("synod.service")
