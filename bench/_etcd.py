@@ -26,7 +26,7 @@ WINDOW: Final = 2**31 - 1
 LEASE_S: Final = 3_600
 """Nothing renews a lease, so it must outlast all turns of a load."""
 
-Script = Iterator[tuple[str, bytes, bool]]
+type Script = Iterator[tuple[str, bytes, bool]]
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:

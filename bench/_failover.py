@@ -27,7 +27,7 @@ GIVE_UP_S: Final = 60.0
 WATCHED_S: Final = 1.5  # at least, in case writes stop a second time
 FLOWS_AGAIN: Final = 100  # acknowledgements in half a second, which show that the gap has ended
 
-Write = Callable[[], Awaitable[None]]
+type Write = Callable[[], Awaitable[None]]
 
 
 async def gap_s(system: Peer, fault: Callable[[int], None]) -> float:

@@ -36,7 +36,7 @@ BLOCK: Final = 4096
 LENGTH: Final = struct.Struct(">ci")
 REQUEST: Final = struct.Struct(">iii")
 
-Owed = list[tuple["Client", int]]
+type Owed = list[tuple[Client, int]]
 """Clients with the number of the request that each waits for."""
 
 

@@ -39,7 +39,7 @@ REST_S: Final = 120.0
 WRITES_PER_LOOK: Final = 100
 """Writes between two checks for a digest: a tenth of the slots between digests."""
 
-State = Callable[[Peer, int], AbstractContextManager[None]]
+type State = Callable[[Peer, int], AbstractContextManager[None]]
 """Brings a running cell to a size, and undoes that if possible."""
 
 

@@ -41,9 +41,9 @@ THREADS: Final = 40
 KEPT_S: Final = 100
 """How long an idle connection stays open, as with `synod run`."""
 
-Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
-Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
-Way = Callable[[str], AbstractAsyncContextManager[Any]]
+type Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
+type Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
+type Way = Callable[[str], AbstractAsyncContextManager[Any]]
 """Takes the addresses of the servers that exclude, and provides the application."""
 
 

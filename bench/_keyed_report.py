@@ -9,7 +9,7 @@ from ._report import spread, table
 BARE: Final = "bare"
 SERVICE: Final = "Service"
 
-Report = Mapping[str, Any]
+type Report = Mapping[str, Any]
 
 
 def values(load: Report, way: str, figure: str) -> list[float]:

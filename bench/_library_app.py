@@ -17,7 +17,7 @@ from ._library_models import Loan, Member, Post, Records
 PAGE: Final = 20
 """The posts of a list."""
 
-Handler = Callable[..., Awaitable[Any]]
+type Handler = Callable[..., Awaitable[Any]]
 
 
 def on_tables(app: synod.Service) -> list[Handler]:

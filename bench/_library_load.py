@@ -25,7 +25,7 @@ _RACES: Final = 5
 _RACERS: Final = 6
 _RACE_LOANS_MAX: Final = 3
 
-Request = tuple[str, Hashable | None]
+type Request = tuple[str, Hashable | None]
 """A method with its target, and the record that the request adds."""
 
 

@@ -33,7 +33,7 @@ CONNECT_S = 30.0
 DRAIN_S = 5.0
 NUDGE_S = 0.5
 
-Cost = Callable[[], float]
+type Cost = Callable[[], float]
 """Returns the CPU seconds that the servers have used in total."""
 
 

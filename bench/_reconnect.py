@@ -18,7 +18,7 @@ SESSION: Final = struct.Struct(">iiiqi16s")
 """The answer to a connect request: length, version, timeout, session id and password."""
 GAPS: Final = re.compile(r'^synod_heartbeat_gap_seconds_bucket\{le="([^"]+)"\} (\S+)', re.MULTILINE)
 
-Session = tuple[int, bytes]
+type Session = tuple[int, bytes]
 
 
 @dataclass(frozen=True)

@@ -56,7 +56,7 @@ _FILL_MARGIN: Final = 1.3
 _START_MARGIN_S: Final = 10.0
 """Time for the service to start before its keys expire."""
 
-Figures = dict[str, Any]
+type Figures = dict[str, Any]
 
 
 class _Service(Peer):

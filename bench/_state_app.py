@@ -36,7 +36,7 @@ _UPSERT: Final = (
     "INSERT INTO {} AS t VALUES ($1, 1) ON CONFLICT (sku) DO UPDATE SET count = t.count + 1 RETURNING count"
 )
 
-Add = Callable[[str], Awaitable[int]]
+type Add = Callable[[str], Awaitable[int]]
 
 
 class Setup(NamedTuple):

@@ -9,7 +9,7 @@ from ._report import spread, table
 CELL: Final = "State in the cell"
 """The case that all others are compared with."""
 
-Report = Mapping[str, Any]
+type Report = Mapping[str, Any]
 
 
 def markdown(report: Report) -> str:

@@ -23,7 +23,7 @@ OPEN_ACL: Final = struct.pack(">ii", 1, 31) + b"\0\0\0\5world\0\0\0\6anyone"
 HEAD: Final = struct.Struct(">iiqi")
 PREFIX: Final = struct.Struct(">ii")
 
-Script = Iterator[tuple[bytes, bool]]
+type Script = Iterator[tuple[bytes, bool]]
 
 
 def text(value: str | bytes) -> bytes:

@@ -30,8 +30,8 @@ from .peers import Peer, zookeeper_command
 VOTERS_APART_MS: Final = 40
 SITE_AWAY_MS: Final = 80
 
-Start = Callable[[Path, Links], Peer]
-Connect = Callable[[str], contextlib.AbstractContextManager[Reader]]
+type Start = Callable[[Path, Links], Peer]
+type Connect = Callable[[str], contextlib.AbstractContextManager[Reader]]
 
 
 class Lengths(NamedTuple):

@@ -54,7 +54,7 @@ PATIENCE_S: Final = 600.0
 PAUSE_S: Final = 0.1
 """Between two requests of a caller, and between two checks of a condition."""
 
-Result = dict[str, Any]
+type Result = dict[str, Any]
 
 
 def user(number: int, domain: str = "example.com") -> dict[str, object]:

@@ -78,7 +78,7 @@ FULL: Final = Effort(turns=1, size=100)
 SMOKE: Final = Effort(turns=1, size=2)
 """`size` is the percentage of each row's round trips that it runs for."""
 
-Figures = dict[str, float]
+type Figures = dict[str, float]
 
 
 def _new_name() -> str:

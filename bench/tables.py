@@ -43,7 +43,7 @@ PEERS: Final = (SQL, ORM)
 _APPS: Final = {SQL: "bench._tables_app:sql", ORM: "bench._orm_app:orm"}
 _TABLES_APP: Final = "bench._tables_app:tables"
 
-Rows = Mapping[str, Sequence[Callers]]
+type Rows = Mapping[str, Sequence[Callers]]
 
 _VISITS: Final = Callers("visit", 48, rate=500)
 ROWS: Final[Rows] = {

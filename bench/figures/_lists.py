@@ -46,7 +46,7 @@ _LOAD_S: Final = 600
 _POLL_S: Final = 0.5
 _CHANGE_PAUSE_S: Final = 0.1
 
-Items = Sequence[Auction]
+type Items = Sequence[Auction]
 
 
 def compare(directory: Path, effort: Effort) -> Result:

@@ -16,7 +16,7 @@ from . import _cell, _increments, _lists, _reads, _requests, _single_calls, _tra
 from ._results import Part
 from ._services import IDEMPOTENT, STORES
 
-Table = Sequence[Sequence[str | float]]
+type Table = Sequence[Sequence[str | float]]
 
 _NOT_MEASURED: Final = "not measured"
 

@@ -10,7 +10,7 @@ NODES: Final = list(UNEQUAL_S)
 UNEQUAL: Final = "unequal"
 INCREMENT: Final = "increment"
 
-Job = str | float
+type Job = str | float
 """Seconds to sleep, `UNEQUAL`, `INCREMENT`, or a text to ignore."""
 
 

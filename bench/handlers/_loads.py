@@ -17,7 +17,7 @@ from ._subjects import Subject
 PATIENT_S: Final = 30
 _CALLERS_MAX: Final = 400
 
-KeyOf = Callable[[int], str | None]
+type KeyOf = Callable[[int], str | None]
 """Returns the key that the next call of a thread locks, or None for a call without a lock."""
 
 

@@ -17,7 +17,7 @@ from . import _shop
 
 ROLES: Final = ("instance", "script")
 
-Used = dict[str, dict[str, float]]
+type Used = dict[str, dict[str, float]]
 """What each role has reported."""
 
 

@@ -33,7 +33,7 @@ CONNECT_S: Final = 10.0
 REDIRECTS_MAX: Final = 9
 """During an election, each replica may take another one for the leader."""
 
-_Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type _Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 _Referral = TypedDict("_Referral", {"from": int, "leader": int | None})
 
 

@@ -21,7 +21,7 @@ lazy from synod.certs import explain
 from ._status import ReplicaStatus
 from ._validation import ReplicaTooOld, validated_status
 
-Failure = Literal["name", "refused", "timeout", "hung", "tls", "plaintext", "login", "too old", "stranger"]
+type Failure = Literal["name", "refused", "timeout", "hung", "tls", "plaintext", "login", "too old", "stranger"]
 """Why there is no status. `timeout`: no connection was made. `hung`: one was made, but no response came. `plaintext`: the replica
 accepts only TLS. `too old`: see `ReplicaTooOld`. `stranger`: the response is not that of a replica."""
 

@@ -6,7 +6,7 @@ from typing import Final, Literal
 
 from ._status import ReplicaStatus, SiteStatus
 
-SiteState = Literal["rejected", "offline", "behind", "never connected", "online"]
+type SiteState = Literal["rejected", "offline", "behind", "never connected", "online"]
 
 SITE_AGE_MS_MAX: Final = 60_000
 """A connected site whose data may be older than this is `behind`."""

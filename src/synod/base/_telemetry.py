@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from typing import Final, Protocol
 
-Attributes = Mapping[str, str | int | float | bool]
+type Attributes = Mapping[str, str | int | float | bool]
 
 
 class Span(Protocol):

@@ -23,7 +23,7 @@ WARNED_BEFORE: Final = timedelta(days=30)
 """Time before a certificate expires from which it should be renewed; at most a quarter of its validity, because short-lived
 certificates are renewed automatically."""
 
-Side = Literal["server", "peers", "client"]
+type Side = Literal["server", "peers", "client"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,7 @@ _FOREVER: Final = (datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 
 LOOPBACK_NAMES: Final = ("localhost", "127.0.0.1", "::1")
 """Names in every replica's certificate, for clients on the same machine."""
 
-Usage = Literal["ca", "replica", "user"]
+type Usage = Literal["ca", "replica", "user"]
 
 _NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9 ._@-]*[A-Za-z0-9])?")
 _NAME_LENGTH_MAX: Final = 64

@@ -25,8 +25,8 @@ from synod.base import Corruption, Entry, NoSpace, Slot
 from synod.core.replica import LogRead, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
 from synod.core.storage import Store
 
-TransferJob = TransferWrite | TransferRead | SnapshotInstall
-Job = LogRead | SnapshotWrite | SnapshotRead | TransferJob
+type TransferJob = TransferWrite | TransferRead | SnapshotInstall
+type Job = LogRead | SnapshotWrite | SnapshotRead | TransferJob
 
 
 class JobResults(Protocol):

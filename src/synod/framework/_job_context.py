@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from typing import Final
 
-StopJobs = Callable[[], Awaitable[None]]
+type StopJobs = Callable[[], Awaitable[None]]
 
 LIFESPAN_JOBS: Final[ContextVar[tuple[list[StopJobs], ...]]] = ContextVar("synod.lifespan_jobs", default=())
 """A list for each service in whose lifespan this code runs. `Jobs` adds itself, to be stopped before the service leaves."""

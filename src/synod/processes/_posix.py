@@ -19,7 +19,7 @@ from ._parent import watch_parent as watch_parent
 
 assert sys.platform != "win32"
 
-type GroupLeader = "asyncio.subprocess.Process"
+type GroupLeader = asyncio.subprocess.Process
 
 
 # -- in the parent --------------------------------------------------------------------------------------------------------

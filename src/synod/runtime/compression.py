@@ -8,7 +8,7 @@ from typing import Final
 
 from synod.base import Corruption, UserError
 
-Read = Callable[[int], bytes]
+type Read = Callable[[int], bytes]
 """Returns the next bytes of a stream; fewer than were asked for only at its end."""
 
 _MODULES: Final = {b"\x1f\x8b": "gzip", b"BZh": "bz2", b"\xfd7zXZ\x00": "lzma"}

@@ -15,7 +15,7 @@ from typing import Final
 
 from synod.base import call_locked
 
-_Reset = Callable[[], object]
+type _Reset = Callable[[], object]
 
 _resets: Final[list[_Reset]] = []
 

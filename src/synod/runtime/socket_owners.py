@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from . import platform
 
-Endpoint = tuple[str, int]
+type Endpoint = tuple[str, int]
 """An IPv4 address and a port."""
 
 NO_PEER: Final[Endpoint] = ("0.0.0.0", 0)  # noqa: S104 -- nothing is bound to it

@@ -21,7 +21,7 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextvars import ContextVar
 from typing import Any, Final
 
-Values = Sequence[tuple[ContextVar[Any], object]]
+type Values = Sequence[tuple[ContextVar[Any], object]]
 """Context variables, each with the value that it gets in a job."""
 
 _POOL_METHODS: Final = ("apply_async", "map", "map_async", "starmap", "starmap_async", "imap", "imap_unordered")

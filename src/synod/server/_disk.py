@@ -50,7 +50,7 @@ class _Reclaim:
     __slots__ = ()
 
 
-Other = Job | _Reclaim
+type Other = Job | _Reclaim
 
 PREPARE: Final = _Prepare()
 RECLAIM: Final = _Reclaim()

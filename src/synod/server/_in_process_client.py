@@ -32,7 +32,7 @@ lazy from synod.core.tree import Znode
 from ._clients import ClientConnection
 lazy from ._host import Host
 
-Request = Create | Delete | SetData | Multi
+type Request = Create | Delete | SetData | Multi
 
 ANSWER_S: Final = 10.0
 SESSION_MS: Final = 4_000

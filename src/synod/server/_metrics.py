@@ -11,7 +11,7 @@ from synod.admin import Election, HistogramSummary, MeasuresSummary
 from synod.base import SECOND, Ballot, Micros, ReplicaId
 from synod.core.replica import Note
 
-Kind = Literal["gauge", "counter", "histogram"]
+type Kind = Literal["gauge", "counter", "histogram"]
 
 FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_info": ("gauge", "Always 1. The labels identify the cell and this replica's version and build"),

@@ -30,7 +30,7 @@ from synod.runtime.version import __version__
 
 from ._recorder import FORMAT, FRAME, INPUTS, MAGIC, OutputHash, entries_of, take
 
-Observer = Callable[[Slot, Tree], None]
+type Observer = Callable[[Slot, Tree], None]
 
 SLOTS_TOLD: Final = 10_000
 """Maximum number of applied slots that one event reports, if no other event comes in between."""

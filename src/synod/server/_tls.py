@@ -29,7 +29,7 @@ RECORD_BYTES_MAX: Final = 16_384
 EARLY_BYTES_MAX: Final = 65_536
 """Maximum number of bytes held while a handshake waits for the thread; the rest stays in the socket."""
 
-Work = Callable[[], None]
+type Work = Callable[[], None]
 
 
 class Handshakes:

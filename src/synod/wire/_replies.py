@@ -67,7 +67,7 @@ class MultiResult(NamedTuple):
     value: ReplyBody = None
 
 
-ReplyBody = (
+type ReplyBody = (
     None
     | int
     | bytes

@@ -317,7 +317,7 @@ class Check(NamedTuple):
 
 Change = Create | Delete | SetData | Check
 """A member of a multi."""
-Read = GetData | GetChildren
+type Read = GetData | GetChildren
 """A member of a multiRead."""
 
 

@@ -5,15 +5,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Self
 
-Document = dict[str, Any]
+type Document = dict[str, Any]
 
-Level = Literal["critical", "warning", "note"]
+type Level = Literal["critical", "warning", "note"]
 """`critical`: something does not work, or data is about to be lost. `warning`: the cell works, but needs attention. `note`: worth
 knowing, and possibly intended."""
 
 LEVELS: Final[tuple[Level, ...]] = ("critical", "warning", "note")
 
-Sentence = Sequence[Any]
+type Sentence = Sequence[Any]
 """An English template, followed by the values for its placeholders `{0}`, `{1}` and so on. The dashboard translates the
 template. Write sentences as list literals, by which a test finds those that lack a translation."""
 

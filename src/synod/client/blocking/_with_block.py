@@ -22,7 +22,7 @@ from synod.base import SynodError
 from ._threads import must_not_wait
 lazy from ._client import BlockingClient
 
-Block = tuple[int, int]
+type Block = tuple[int, int]
 """A `with` block: its thread, and its number among those of this thread with this object."""
 
 

@@ -39,9 +39,9 @@ _LOOK_UP_S: Final = 0.25
 """Timeout after which the last known address is used. Most of the time of an attempt must remain for connecting."""
 
 
-Context = ssl.SSLContext | Callable[[], ssl.SSLContext | None] | None
+type Context = ssl.SSLContext | Callable[[], ssl.SSLContext | None] | None
 
-Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]]
+type Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]]
 """Connects a protocol to a replica in another way than over the network."""
 
 _RECEIVE_BYTES: Final = 120 << 10

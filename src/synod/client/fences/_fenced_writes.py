@@ -29,8 +29,8 @@ from ._fences import BlockFence, fences_around, has_fences
 from ._save_permit import SavePermit, permit_of_caller
 
 type Start[T] = Callable[[], Coroutine[Any, Any, T]]
-Take = Callable[[Reader], Any]
-_Run = Callable[[Any, Start[Any]], Any]
+type Take = Callable[[Reader], Any]
+type _Run = Callable[[Any, Start[Any]], Any]
 
 _BLOCKING_FORMS: Final = frozenset({"synod.client.blocking._cell", "synod.client.recipes._blocking"})
 """The modules that call these methods in the program's thread, and on its behalf."""

@@ -63,7 +63,7 @@ class _Listed(NamedTuple):
     scan_at: int = 0
 
 
-_ByClient = Mapping["Client", _Listed]
+type _ByClient = Mapping[Client, _Listed]
 _NONE: Final[_ByClient] = MappingProxyType({})
 
 _begun: Final[ContextVar[_ByClient]] = ContextVar("synod_fences", default=_NONE)

@@ -9,7 +9,7 @@ from synod.wire import CREATE_EPHEMERAL, CREATE_SEQUENTIAL, Create, Multi, Reade
 from ._error_messages import describe
 from ._watches import Watcher
 
-State = Literal["connecting", "connected", "suspended", "expired", "closed"]
+type State = Literal["connecting", "connected", "suspended", "expired", "closed"]
 
 _EPHEMERAL: Final = (CREATE_EPHEMERAL, CREATE_EPHEMERAL | CREATE_SEQUENTIAL)
 
@@ -102,4 +102,4 @@ class LeaseExpired(NamedTuple):
     session_id: int
 
 
-Event = Answer | WatchFired | Changed | LeaseExpired
+type Event = Answer | WatchFired | Changed | LeaseExpired

@@ -27,7 +27,7 @@ from synod.wire import (
     WatcherEvent,
 )
 
-Watcher = Callable[[WatcherEvent], object]
+type Watcher = Callable[[WatcherEvent], object]
 """Called once with an event. EVENT_NONE means that the watch is gone, and that the caller should read again: the
 session has ended (`state` says how), or a replica refused to set the watch again (`state` is 0)."""
 

@@ -32,7 +32,7 @@ HIDDEN_AGAIN_S: Final = 5.0
 _ZNODES_MAX: Final = 65_536
 """Maximum number of znodes that a replica lets one connection watch."""
 
-OnChange = Callable[[Mapping[str, bytes]], object]
+type OnChange = Callable[[Mapping[str, bytes]], object]
 
 
 class _Followed:

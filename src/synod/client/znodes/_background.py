@@ -42,7 +42,7 @@ FAILURES_PUBLISHED: Final = 3
 _failed_steps: Final[WeakKeyDictionary[Client, dict[str, tuple[int, float]]]] = WeakKeyDictionary()
 """For each kind of step, its failures without a recovery, and the time of the last one."""
 
-Run = Callable[[], Awaitable[None]]
+type Run = Callable[[], Awaitable[None]]
 
 
 def start_task(cell: Client, what: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -21,7 +21,7 @@ from synod.wire import (
     Stat,
 )
 
-Results = list[str | Stat | None]
+type Results = list[str | Stat | None]
 
 
 class Transaction:

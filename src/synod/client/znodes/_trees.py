@@ -19,7 +19,7 @@ _log = logging.getLogger("synod.client")
 DELETES_IN_FLIGHT_MAX: Final = 500
 """Maximum number of deletes in flight: enough to hide the round trip, few enough not to block other requests."""
 
-Remaining = Callable[[], float | None]
+type Remaining = Callable[[], float | None]
 """Returns the timeout of a call's next request: the seconds until the call's deadline, or None for the client's timeout."""
 
 

@@ -100,7 +100,7 @@ UNCONNECTED_TIMEOUTS_MAX: Final = 4
 replicas replace it sooner than this, so the limit matters only when they cannot."""
 
 
-RoleName = Literal["leader", "follower", "electing"]
+type RoleName = Literal["leader", "follower", "electing"]
 
 
 class Paxos:

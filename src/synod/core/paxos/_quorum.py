@@ -10,7 +10,7 @@ from typing import Literal
 
 from synod.base import ReplicaId
 
-Verdict = Literal["pending", "won", "lost"]
+type Verdict = Literal["pending", "won", "lost"]
 
 
 def quorum_size(voters: int) -> int:

@@ -86,7 +86,7 @@ class Fetched:
         self.slot = slot
 
 
-DeferredAction = Send | OwnPromise | OwnAccepted | Fetched
+type DeferredAction = Send | OwnPromise | OwnAccepted | Fetched
 
 
 class DiskTimes:

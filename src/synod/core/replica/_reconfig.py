@@ -48,7 +48,7 @@ RECONFIG_TIMEOUT: Final = 5 * SECOND
 ASKS_EVERY: Final = 500 * MILLISECOND
 """The leader is asked again after this time: the last one may be gone, or a replica had not caught up."""
 
-Propose = Callable[[Change], str | bool]
+type Propose = Callable[[Change], str | bool]
 """Has the leader propose a change. Returns whether a leader may have taken it, or why this one never will."""
 
 

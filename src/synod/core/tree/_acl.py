@@ -13,10 +13,10 @@ from synod.wire import PERM_ALL, PERM_READ
 from ._limits import ACL_AUTH_BYTES_MAX, ACL_ENTRIES_MAX, ACLS_SHARED_MAX
 from ._scanner import INT, Scanner, int32_bytes
 
-Identity = tuple[bytes, bytes]
+type Identity = tuple[bytes, bytes]
 """(scheme, identity): proved by a session, or stated by the replica that serves it."""
 
-AclEntry = tuple[int, bytes, bytes]
+type AclEntry = tuple[int, bytes, bytes]
 """(permissions, scheme, identity)."""
 
 WORLD: Final = b"world"

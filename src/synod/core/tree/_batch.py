@@ -291,7 +291,7 @@ class Auth:
         self.identity = identity
 
 
-Item = Slice | CreateSession | Attach | Auth
+type Item = Slice | CreateSession | Attach | Auth
 
 
 class Group:
@@ -352,7 +352,7 @@ class AddressesOf:
         self.addresses = addresses
 
 
-Command = Group | Opening | Liveness | DigestNow | Raise | AddressesOf
+type Command = Group | Opening | Liveness | DigestNow | Raise | AddressesOf
 
 
 class Batch:

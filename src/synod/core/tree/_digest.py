@@ -20,7 +20,7 @@ from synod.base._internal import mark_acyclic
 from ._session import Session
 from ._znode import Znode
 
-Entity = Znode | Session
+type Entity = Znode | Session
 
 BYTES_PER_COST: Final = 1024
 """Hashing or loading this many bytes takes about as long as everything else that is done for an entity."""

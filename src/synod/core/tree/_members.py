@@ -11,7 +11,7 @@ from synod.base import ConfigError, Configuration
 
 from ._limits import ZOOKEEPER_LEVEL
 
-Addresses = dict[int, tuple[str, str]]
+type Addresses = dict[int, tuple[str, str]]
 """Where each replica serves clients and its HTTP, as `host:port`. The second is empty without HTTP."""
 
 _ADDRESSES = "addresses"

@@ -8,7 +8,7 @@ import copy
 from collections.abc import Mapping
 from typing import Any
 
-Parts = tuple[str, ...]
+type Parts = tuple[str, ...]
 
 
 def split(name: str) -> Parts:

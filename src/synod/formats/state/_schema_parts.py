@@ -7,7 +7,7 @@ from typing import Any
 
 from synod.formats import list_of
 
-SchemaPart = dict[str, Any]
+type SchemaPart = dict[str, Any]
 
 
 def reference_of(part: SchemaPart) -> str:

@@ -14,7 +14,7 @@ from ._health import Health, HealthOptions, HealthState
 from ._view import AliasedView, Endpoint, LoadReport, Outcome, View
 lazy from ._rules import Rule
 
-Reason = Literal["healthy", "trial", "panic"]
+type Reason = Literal["healthy", "trial", "panic"]
 """Why an endpoint could be picked. "healthy": it is healthy. "trial": its ejection is over, and this request tries it.
 "panic": all untried endpoints are ejected or draining, and one of them is better than none."""
 

@@ -15,7 +15,7 @@ from ._bytes import BYTES_TYPES
 from ._dump import PLAIN, DumpedModel, Mismatch, are_plain, attribute_names, is_lazy_text, is_model
 from ._fields import class_fields
 
-Problem = tuple[object, str, str]
+type Problem = tuple[object, str, str]
 """A class or a function, its field or argument, and what is wrong with it."""
 
 

@@ -27,7 +27,7 @@ from typing import Any, Final
 
 from ._dump import dump
 
-Convert = Callable[[Any], object]
+type Convert = Callable[[Any], object]
 
 _NONSENSE: Final = ("", "\ue000")  # a character for private use, which is neither a letter nor a digit
 _WORD: Final = re.compile(r"\d+|[^\W\d_]+")

@@ -26,7 +26,7 @@ from ._load import COLLECTIONS, SCALARS, annotations_of_parts, closeness, load_a
 from ._message_check import ArrivalCheck
 from ._message_shape import PLAIN_KINDS, Shape, entry_shapes, item_shapes
 
-Read = abc.Callable[[Any, Shape, Place], Any]
+type Read = abc.Callable[[Any, Shape, Place], Any]
 """Takes a form with JSON's exact types, its shape and its place. Returns the value, or raises `Mismatch`."""
 
 _QUALIFIERS: Final = (typing.Required, typing.NotRequired, typing.ReadOnly, typing.Final)

@@ -43,7 +43,7 @@ from ._dump import PLAIN, Mismatch, Place, are_plain, dump, form_text, is_lazy_t
 from ._fields import alternatives, stored_fields
 from ._json_schema import constant_default
 
-Shape = dict[str, Any] | None
+type Shape = dict[str, Any] | None
 
 PLAIN_KINDS: Final = frozenset({"plain", "str", "int", "float", "bool", "bytes", "NoneType", "list", "dict"})
 """The kinds that JSON data with bytes shows by itself. A receiver may convert them to any type that accepts them."""

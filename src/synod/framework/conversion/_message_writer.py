@@ -20,7 +20,7 @@ from ._message_reader import Reader, exact_copy, reader_of
 from ._message_shape import NoShape, in_sent_order, only_type, shape_of
 from ._round_trip import omit_defaults
 
-Write = Callable[[Any], Any]
+type Write = Callable[[Any], Any]
 
 _AS_TEXT: Final = (dt.date, UUID, Decimal)
 

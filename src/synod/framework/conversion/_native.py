@@ -24,7 +24,7 @@ from uuid import UUID
 
 from ._details import container_factory
 
-_Check = Callable[[list[Any]], int]
+type _Check = Callable[[list[Any]], int]
 """Takes the values of a column. Returns how many UTC times they contain, or raises `_Unsupported`."""
 
 _SCALARS: Final = {"str": str, "int": int, "bool": bool, "none": type(None), "uuid": UUID, "date": dt.date}

@@ -53,10 +53,10 @@ class Items:
     is_list: bool = False
 
 
-Expression = Plain | Name | Call | Items
-Choices = frozenset[Expression]
+type Expression = Plain | Name | Call | Items
+type Choices = frozenset[Expression]
 
-Variables = dict[str, Choices]
+type Variables = dict[str, Choices]
 """All expressions that are assigned to each local variable, anywhere in the function."""
 
 _NO_VARIABLE: Final = ""

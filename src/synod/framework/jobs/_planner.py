@@ -79,7 +79,7 @@ class ClaimTick(NamedTuple):
     is_manual: bool = False
 
 
-Action = ReadRecord | WaitForRun | ClaimTick
+type Action = ReadRecord | WaitForRun | ClaimTick
 
 
 class NextTick(NamedTuple):

@@ -11,7 +11,7 @@ from synod.framework.balance import Balancer, BalancerOptions, Rule, make_policy
 CONNECTIONS_MAX: Final = 100
 """Maximum number of concurrent requests from one client to one instance [httpx's default]. More would wait there."""
 
-PolicyChoice = str | Callable[[], Rule]
+type PolicyChoice = str | Callable[[], Rule]
 """A policy's name, or a function that makes a new rule, because each service needs its own."""
 
 

@@ -45,7 +45,7 @@ class ShapeNode:
     rest: Shape = ()
 
 
-Shape = tuple[ShapeNode, ...]
+type Shape = tuple[ShapeNode, ...]
 """The types that a value may have: those of a union, or those of several builds."""
 
 ANY: Final[Shape] = (ShapeNode("any"),)

@@ -54,7 +54,7 @@ ARRIVE_S: Final = 1.0
 PAUSE_S_MAX: Final = 60.0
 """Maximum pause before a process that the cell refuses as an instance tries again."""
 
-Try = Callable[[Version], tuple[str, ...]]
+type Try = Callable[[Version], tuple[str, ...]]
 """Tries a version, and returns the changed names in it that the class does not know."""
 
 

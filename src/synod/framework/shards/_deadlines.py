@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable
 from contextvars import Context
 
-Late = Callable[[], object]
+type Late = Callable[[], object]
 """Called when a run has taken too long. It also identifies the run."""
 
 

@@ -27,7 +27,7 @@ from ._failure_detector import TICK_S, FailureVerdict, ProbeHistory, ProbeResult
 
 _log = logging.getLogger("synod.shards")
 
-Ask = Callable[[Instance], Awaitable[ProbeResult]]
+type Ask = Callable[[Instance], Awaitable[ProbeResult]]
 """Asks another instance whether it answers, for at most a second."""
 
 _LOCKS_AT_ONCE: Final = 256

@@ -16,8 +16,8 @@ from synod.base import LocalProtocolError, UserError
 
 from ._sql import POSTGRES, SQLITE, Sql
 
-Values = Mapping[str, object]
-Rows = Sequence[Sequence[Any]]
+type Values = Mapping[str, object]
+type Rows = Sequence[Sequence[Any]]
 
 NAME: Final = re.compile(r":(\w+)")
 """A parameter in a statement of `_sql`."""

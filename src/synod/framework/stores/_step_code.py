@@ -23,7 +23,7 @@ _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.Generator
 _CLOCKS: Final = re.compile(r"(\w+\.)*(now|utcnow|today|time_ns|monotonic|perf_counter)|(time\.)?time")
 _RANDOM_IDS: Final = re.compile(r"(\w+\.)*(uuid[1467]|token_hex|token_urlsafe)")
 
-Place = tuple[CodeType, int]
+type Place = tuple[CodeType, int]
 """A function, and the line that it is running."""
 
 

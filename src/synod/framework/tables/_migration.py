@@ -33,8 +33,8 @@ from ._schema import Schema
 
 _log = logging.getLogger("synod.state")
 
-Change = Callable[[dict[str, Any]], object]
-Report = Callable[[int, int], object]
+type Change = Callable[[dict[str, Any]], object]
+type Report = Callable[[int, int], object]
 
 _KEYS_COLLECTED: Final = 10_000
 """So many keys are listed before their records are converted."""

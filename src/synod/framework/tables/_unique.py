@@ -29,7 +29,7 @@ _UNINDEXED_MAX: Final = 32
 
 _QUERIES_AT_ONCE: Final = 64
 
-Filters = dict[str, object]
+type Filters = dict[str, object]
 
 
 class Taken(UserError):

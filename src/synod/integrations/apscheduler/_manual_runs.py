@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, NamedTuple
 STARTUP_S: Final = 10.0
 """Seconds after a job was added in which a request for its first run is taken for startup code, which every process runs."""
 
-Cause = Literal["trigger", "startup", "request"]
+type Cause = Literal["trigger", "startup", "request"]
 
 
 class _Plan(NamedTuple):

@@ -59,7 +59,7 @@ _SAME_S: Final = 0.001
 _CLAIM_DELAY_S: Final = 3_600.0
 """Seconds by which another process may claim a run after its `misfire_grace_time`, because of a slow cell or clock."""
 
-_Claims = Callable[[Cell], Coroutine[Any, Any, Claim | None]]
+type _Claims = Callable[[Cell], Coroutine[Any, Any, Claim | None]]
 
 
 class _Skipped:

@@ -39,7 +39,7 @@ _SHORTAGES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 
 _has_warned = False
 
-Warn = Callable[[str, str], None]
+type Warn = Callable[[str, str], None]
 """`Host.warn_limited`, which takes the kind of a warning and its text."""
 
 

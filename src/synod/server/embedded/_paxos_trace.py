@@ -23,7 +23,7 @@ from synod.core.replica import KIND_FIRST, Ready, Replica
 from synod.core.tree import Group, Slice, UnknownCommand, parse_batch
 from synod.wire import Multi, decode_request
 
-Describe = Callable[[Sequence[object]], list[str]]
+type Describe = Callable[[Sequence[object]], list[str]]
 """Returns what the operations of one transaction mean to the reader."""
 
 _LINES_MAX: Final = 100_000  # far more than arise between two calls, each of which prints them

@@ -22,9 +22,9 @@ lazy from synod.server._host import Host
 
 logger = logging.getLogger("synod.server")
 
-Document = dict[str, Any]
-Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[None]]
-Edit = Callable[[Literal["settings", "record"], Connect, Document], Awaitable[Document]]
+type Document = dict[str, Any]
+type Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[None]]
+type Edit = Callable[[Literal["settings", "record"], Connect, Document], Awaitable[Document]]
 
 FOLLOW_S: Final = 5.0
 """How long an instance may take to follow an operator's wish: it hears it within milliseconds, unless it is cut off."""

@@ -54,7 +54,7 @@ YIELD_S: Final = 1.0
 
 POLL_S: Final = 0.2
 
-VoterState = Literal["ready", "marked", "absent"]
+type VoterState = Literal["ready", "marked", "absent"]
 
 
 class Voter(NamedTuple):

@@ -13,8 +13,8 @@ from synod.core.tree import permits_read
 lazy from synod.core.replica import Rights
 lazy from synod.core.tree import Tree, Znode
 
-Identity = tuple[bytes, bytes]
-Document = dict[str, Any]
+type Identity = tuple[bytes, bytes]
+type Document = dict[str, Any]
 
 
 TEXT_BYTES_MAX: Final = 64 * 1024

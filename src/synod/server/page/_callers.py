@@ -34,7 +34,7 @@ SERVICES_MAX: Final = 50
 """Maximum number of services whose callers are asked: each question is a write."""
 
 
-Ask = Callable[[list[str]], Awaitable[None]]
+type Ask = Callable[[list[str]], Awaitable[None]]
 """Asks the callers of these services to report. A service in a chroot is named `CHROOT/NAME`."""
 
 

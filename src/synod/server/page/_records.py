@@ -15,7 +15,7 @@ from synod.formats.state import ModelSchema, field_names
 
 from ._authorized_view import Document
 
-Cell = tuple[str, str]
+type Cell = tuple[str, str]
 """A text, and its kind: `text` for a string, `json` for any other value, `default`, or `missing`."""
 
 WHOLE: Final = ""

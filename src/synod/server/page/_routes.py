@@ -97,7 +97,7 @@ OLD_MS: Final = 5_000
 FINDINGS_S: Final = 2.0
 """Maximum time that a scrape waits for new findings. A scrape that timed out would look like a replica that is down."""
 
-Authorize = Callable[[Request], "AuthorizedView | str"]
+type Authorize = Callable[[Request], AuthorizedView | str]
 """Returns what the caller of a request may see, or why the request is refused."""
 
 

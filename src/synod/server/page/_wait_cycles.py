@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from ._lock_queues import Contender, Queue
 from ._time_slice import TimeSlice
 
-WaitGraph = dict[object, list[Contender]]
+type WaitGraph = dict[object, list[Contender]]
 """For each waiting task, the holders that it waits for: one contender for each holding task."""
 
 TASK_WAIT_MS_MIN: Final = 2_000

@@ -46,7 +46,7 @@ TIME_LIMIT: Final = "SYNOD_TIME_LIMIT"
 _VARIABLE: Final = re.compile(r"([A-Za-z_]\w*)\s*=\s*(.*)")
 _FIELDS: Final = 5
 
-Warn = Callable[[str], object]
+type Warn = Callable[[str], object]
 
 
 def load_crontab(file: str, tz: str | None, *, time_limit: float | None, warn: Warn) -> list[Entry]:

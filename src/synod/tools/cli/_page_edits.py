@@ -18,8 +18,8 @@ lazy from synod.framework.state.models import EMPTY
 
 lazy from ._system_keys import VALUE_EXAMPLE, change_key, review_state
 
-Document = dict[str, Any]
-Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]]
+type Document = dict[str, Any]
+type Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]]
 
 
 class _DryRunDone(Exception):

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Self
 
-Report = Callable[[str], None]
+type Report = Callable[[str], None]
 """Takes one message. A `progress` message replaces the previous one, and an empty one erases it."""
 
 

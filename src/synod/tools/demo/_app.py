@@ -27,7 +27,7 @@ from ._stream import parse_change
 
 SERVICE: Final = "inventory"
 
-Pause = Callable[[Run], Awaitable[None]]
+type Pause = Callable[[Run], Awaitable[None]]
 """Called after the state is loaded and before it is saved; simulates an instance that is paused at this point."""
 
 

@@ -33,7 +33,7 @@ INTERRUPTED: Final = 130
 WRITE_BYTES_MAX: Final = 8_192
 """The most that one write adds to a quota: a new item whose sku has 1,000 bytes, all of which JSON must escape."""
 
-Broken = Literal["guard", "duplicates"]
+type Broken = Literal["guard", "duplicates"]
 """A safeguard that can be turned off, to see the audit fail."""
 
 

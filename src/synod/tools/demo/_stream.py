@@ -26,7 +26,7 @@ LINE_BYTES_MAX: Final = 65_536  # a request is a short line; a longer one means 
 TEXT_BYTES_MAX: Final = 1_000  # of an id or a key; a service's key has at most 1,024, with the path before it
 QUANTITY_MAX: Final = 1_000_000_000  # keeps every stock inside the 64 bits that readers of JSON can hold
 
-Op = Literal["restock", "reserve"]
+type Op = Literal["restock", "reserve"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ lease."""
 RELEASE_AFTER_LOSS_S: Final = 0.5
 """Longest wait for the release after a lost lease. The cell is unreachable then, and the lock expires automatically."""
 
-ExplainDelay = Callable[[str, float], contextlib.AbstractAsyncContextManager[None]]
+type ExplainDelay = Callable[[str, float], contextlib.AbstractAsyncContextManager[None]]
 """Given the hosts and the timeout, surrounds the first connection attempt, and tells the user why that is slow."""
 
 

@@ -19,7 +19,7 @@ from ._joined import Joined, check_settings
 from ._logging import log
 from ._supervisor import Supervisor
 
-Manager = Callable[[Supervisor], Coroutine[Any, Any, int]]
+type Manager = Callable[[Supervisor], Coroutine[Any, Any, int]]
 """See `Supervisor.run`."""
 
 CHECK_S: Final = 0.5

@@ -27,8 +27,8 @@ class Rule:
 
 OPEN: Final = Rule(0, PERM_ALL)
 
-Kind = Literal["read", "write", "change", "event"]
-AccessOutcome = Literal["done", "no auth", "bad version", "unknown"]
+type Kind = Literal["read", "write", "change", "event"]
+type AccessOutcome = Literal["done", "no auth", "bad version", "unknown"]
 
 _PERMS: Final[dict[Kind, int]] = {"read": PERM_READ, "event": PERM_READ, "write": PERM_WRITE, "change": PERM_ADMIN}
 

@@ -21,7 +21,7 @@ lazy from ._world import World
 
 PORT_FIRST: Final = 20_000
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 
 def travel_time(world: World, a: SimulatedLoop, b: SimulatedLoop) -> Micros:

@@ -66,7 +66,7 @@ FAVOURITE_SHARE: Final = 0.9
 """The share of connections that go to the favourite replica, in plans that have one."""
 ANSWER_PATIENCE: Final = 6_000 * MILLISECOND
 
-Answer = Callable[[ReplyHeader | None, Reader], None]
+type Answer = Callable[[ReplyHeader | None, Reader], None]
 
 
 class Client:

@@ -46,7 +46,7 @@ from ._processes import Process
 from ._replacements import Replacements
 lazy from ._world import World
 
-Fault = Callable[[Machine], None]
+type Fault = Callable[[Machine], None]
 
 BLACKOUTS_MAX: Final[tuple[Micros, ...]] = (50_000, 500_000, 3 * SECOND)
 """The longest time between the first start and the last one after a power cut of all replicas."""

@@ -22,7 +22,7 @@ NEVER: Final = 1 << 62
 
 STEPS_MAX: Final = 3_000_000
 
-State = tuple[int, str]
+type State = tuple[int, str]
 """Version and value."""
 
 

@@ -34,7 +34,7 @@ PROCESS_FIRST: Final = 1_001
 
 RESTART_AFTER: Final = 300 * MILLISECOND
 
-Main = Callable[..., Coroutine[Any, Any, object]]
+type Main = Callable[..., Coroutine[Any, Any, object]]
 
 
 class Process:
@@ -254,7 +254,7 @@ class Simulation:
         raise Violation(text)
 
 
-Scenario = Callable[[Simulation], None]
+type Scenario = Callable[[Simulation], None]
 
 
 class Found(AssertionError):

@@ -21,7 +21,7 @@ from synod.base import MILLISECOND, SECOND, Micros
 from ._machine import Disk, Machine
 lazy from ._world import World
 
-Steps = Iterator[Micros]
+type Steps = Iterator[Micros]
 """A procedure: it yields the virtual time to wait before its next step."""
 
 RETURN_SHARE: Final = 0.2

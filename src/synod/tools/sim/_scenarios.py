@@ -16,7 +16,7 @@ from synod.base import MILLISECOND, SECOND, Micros
 from ._machine import Machine
 lazy from ._world import World
 
-Steps = Generator[Micros]
+type Steps = Generator[Micros]
 """A scenario: it yields the virtual time to wait before its next step."""
 
 STEP: Final[Micros] = 3 * MILLISECOND

@@ -100,9 +100,9 @@ class Facts:
             )
 
 
-Kind = Literal["armed", "event", "reply"]
+type Kind = Literal["armed", "event", "reply"]
 
-Checker = Callable[[Facts], tuple[int, list[str]]]
+type Checker = Callable[[Facts], tuple[int, list[str]]]
 """Returns the number of facts that were checked, and a sentence for each violation."""
 
 

@@ -16,7 +16,7 @@ from typing import Any, Final, Self
 
 from synod.base import UserError
 
-Record = dict[str, Any]
+type Record = dict[str, Any]
 """One line of a history."""
 
 FORMAT: Final = 1

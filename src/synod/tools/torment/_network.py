@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-Link = tuple[int, int]
+type Link = tuple[int, int]
 """Sender and receiver; one direction of a connection."""
 
 CLIENTS: Final = 0

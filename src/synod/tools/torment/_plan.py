@@ -31,7 +31,7 @@ FAULTS: Final[Mapping[str, str]] = {
 }
 """Every class of faults, with a description."""
 
-Target = Literal["leader", "follower", "any"]
+type Target = Literal["leader", "follower", "any"]
 
 TARGETS: Final[Sequence[Target]] = ("leader", "leader", "follower", "any")
 

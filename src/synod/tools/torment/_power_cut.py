@@ -47,7 +47,7 @@ NAMES: Final = "names"
 KEPT: Final = ".kept"
 """Suffix of a directory that keeps files whose deletion or replacement is not durable yet."""
 
-AnyPath = str | os.PathLike[str]
+type AnyPath = str | os.PathLike[str]
 
 MANY: Final = 1 << 30
 """Added to a file's number of notes if a sync must not delete them: after a failed sync, or a restart of the

@@ -10,7 +10,7 @@ from typing import Final
 
 from synod.base import Corruption
 
-AclEntry = tuple[int, bytes, bytes]
+type AclEntry = tuple[int, bytes, bytes]
 """(permissions, scheme, identity)."""
 
 FIELD_BYTES_MAX: Final = 64 << 20

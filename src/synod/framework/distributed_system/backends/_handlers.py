@@ -25,7 +25,7 @@ CONCURRENCY: Final = 8
 
 _NAME_CHARS_MAX: Final = 100
 
-HandlerChoice = Callable[[Any, Any], Any] | Mapping[str, Any] | Literal["remote"]
+type HandlerChoice = Callable[[Any, Any], Any] | Mapping[str, Any] | Literal["remote"]
 """The type of `handler`. The dict's values are functions, but typed `Any`: mypy would reject functions with different signatures."""
 
 

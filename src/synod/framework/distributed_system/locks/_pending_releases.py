@@ -8,7 +8,7 @@ import contextlib
 
 from synod.client._internal import Block
 
-Tickets = list[object]
+type Tickets = list[object]
 """The ticket of one release, or nothing if no release was pending."""
 
 

@@ -32,7 +32,7 @@ lazy from synod.machine import ParentMachine
 
 _log = logging.getLogger("synod.service")
 
-Placement = Literal["cell", "machines", "process"]
+type Placement = Literal["cell", "machines", "process"]
 
 _ADDRESS: Final = re.compile(r"/|:\d+$")
 _DOMAIN: Final = re.compile(r"[\w-]+(\.[\w-]+)*\.[a-z]{2,}\.?", re.IGNORECASE)

@@ -3,12 +3,12 @@
 from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any, Final
 
-Message = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
+type Message = MutableMapping[str, Any]
+type Receive = Callable[[], Awaitable[Message]]
 
-Scope = MutableMapping[str, Any]
-Send = Callable[[Message], Awaitable[None]]
-App = Callable[[Scope, Receive, Send], Awaitable[None]]
+type Scope = MutableMapping[str, Any]
+type Send = Callable[[Message], Awaitable[None]]
+type App = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 READY_PATH: Final = "/.synod/ready"
 """Responds with 200 while this instance has its keys, else 503: for a load balancer's or Kubernetes' check."""

@@ -8,7 +8,7 @@ from typing import Final
 
 import httptools
 
-Headers = list[tuple[bytes, bytes]]
+type Headers = list[tuple[bytes, bytes]]
 
 HEAD_BYTES_MAX: Final = 1 << 16
 """Maximum size of a first line with its headers. A head that arrives in a single read of the event loop, which takes at

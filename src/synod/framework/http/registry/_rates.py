@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
-Counts = dict[str, list[float]]
+type Counts = dict[str, list[float]]
 
 SAMPLE_S: Final = 10.0
 """Pause between two samples of the request counter."""

@@ -33,7 +33,7 @@ from ._supervisor import supervisor
 FINALIZER_IN_SCOPE: Final = "synod.end"
 """The scope entry that holds a request's `ResponseFinalizer`."""
 
-Header = tuple[bytes, bytes]
+type Header = tuple[bytes, bytes]
 
 _log: Final = logging.getLogger("uvicorn.error")
 """Where uvicorn logs errors of applications."""

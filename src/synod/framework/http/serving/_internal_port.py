@@ -71,7 +71,7 @@ _FOREIGN_ADDRESS: Final = (
     "give the container the host's network."
 )
 
-NewProtocol = Callable[[], asyncio.Protocol]
+type NewProtocol = Callable[[], asyncio.Protocol]
 
 
 def needs_tls(host: str, encrypt: bool | None) -> bool:

@@ -72,7 +72,7 @@ MEANINGS: Final[dict[str, tuple[bool, Outcome]]] = {
 
 _CAUSES_MAX: Final = 8
 
-Tracer = Callable[[str, dict[str, Any]], Awaitable[None]]
+type Tracer = Callable[[str, dict[str, Any]], Awaitable[None]]
 
 
 class RequestProgress:

@@ -42,7 +42,7 @@ ABANDONED_MAX: Final = 400
 GIVEN_UP_MAX: Final = 1_000
 """Number of canceled requests after which a pool is replaced, because their entries slow it down."""
 
-_Origin = tuple[str, str, int | None]
+type _Origin = tuple[str, str, int | None]
 
 
 class ConnectionPools:

@@ -10,7 +10,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from synod.runtime.libraries import unsupported
 
-Need = Literal["keys", "state", "deferring", "atomic", "orm", "errors", "causes", "views", "tables", "tests"]
+type Need = Literal["keys", "state", "deferring", "atomic", "orm", "errors", "causes", "views", "tables", "tests"]
 
 NEEDED: Final[set[Need]] = set()
 """What the services of this process have asked for."""

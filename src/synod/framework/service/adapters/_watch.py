@@ -14,7 +14,7 @@ from synod.framework.http.asgi import Scope, note_cause
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
 
-StatusOf = Callable[[BaseException], int | None]
+type StatusOf = Callable[[BaseException], int | None]
 """Returns the status of a framework's HTTP exception, and None for any other exception."""
 
 _CURRENT: Final[ContextVar[Watch | None]] = ContextVar("synod_watch", default=None)

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from synod.framework.runs import CURRENT_RUN
 
-type _Stream = "AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]"
+type _Stream = AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]
 
 CLOSE_S: Final = 5.0
 """Maximum time that a running `finally` gets after its run is cancelled. It may be saving the streamed data."""

@@ -35,7 +35,7 @@ from synod.framework.state.models import decode
 from synod.framework.state.queries import respell
 from synod.framework.tables import Schema
 
-_Place = tuple[str | int, ...]
+type _Place = tuple[str | int, ...]
 
 _FIELDS_SHOWN: Final = 5
 

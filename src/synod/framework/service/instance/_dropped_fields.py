@@ -5,8 +5,8 @@ from typing import Any, NamedTuple
 
 from synod.formats.state import field_names, plain_parts
 
-_Part = dict[str, Any]
-_Field = tuple[tuple[str, ...], _Part]
+type _Part = dict[str, Any]
+type _Field = tuple[tuple[str, ...], _Part]
 
 
 class DroppedField(NamedTuple):

@@ -22,9 +22,9 @@ from synod.framework.service.routes import Keyed
 from synod.framework.shards import NO_IDS, WAIT_S, Busy, RunIds
 from synod.framework.state.commit import Delivery
 
-Kind = Literal["request", "call", "stored call", "loan"]
+type Kind = Literal["request", "call", "stored call", "loan"]
 
-Handler = Callable[[Send], Awaitable[None]]
+type Handler = Callable[[Send], Awaitable[None]]
 """What runs while a write holds its key. It passes the response to its argument."""
 
 PATIENCE_S: Final = 0.1

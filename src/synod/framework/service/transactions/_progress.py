@@ -12,7 +12,7 @@ from synod.framework.runs import Run
 from synod.framework.tables import CachedRecords, Phase, Restart, Transaction
 from synod.framework.tables.contention import Contention
 
-Reason = Literal["contention", "conflict", "test"]
+type Reason = Literal["contention", "conflict", "test"]
 
 RESTARTS_MAX: Final = 32
 

@@ -30,7 +30,7 @@ from ._offline_checks import KeyChange, check_offline
 _BATCH_BYTES: Final = 128 << 10
 """A batch ends at this size. Escaping can double it and its last state, and a request to the cell may have 1 MiB."""
 
-Warn = Callable[[str], None]
+type Warn = Callable[[str], None]
 
 
 async def is_live(admin: StateAdmin) -> bool:

@@ -31,7 +31,7 @@ _SHOWN_MAX: Final = 50
 _TYPO_SIMILARITY_MIN: Final = 0.8
 """Two swapped letters in a name of five or six, as in `credti`, reach this."""
 
-_Path = tuple[str | int, ...]
+type _Path = tuple[str | int, ...]
 
 
 class FieldDifference(NamedTuple):

@@ -8,7 +8,7 @@ from urllib.parse import quote
 from synod.formats.state import Usage
 from synod.framework.state.commit import CallTable
 
-Kind = Literal["keys", "responses", "calls"]
+type Kind = Literal["keys", "responses", "calls"]
 KEYS: Final = "keys"
 RESPONSES: Final = "responses"
 CALLS: Final = "calls"

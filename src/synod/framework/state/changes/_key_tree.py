@@ -36,7 +36,7 @@ _SCAN_SLOTS: Final = 40
 _KEYS_PER_SCAN_SLOT: Final = 10
 """Scans have at most 400 keys in flight. On a slow link, the news of every other feed queue behind them."""
 
-KeyWatcher = Callable[[str], None]
+type KeyWatcher = Callable[[str], None]
 
 
 class _Listing(NamedTuple):

@@ -22,10 +22,10 @@ GUARDS: Final = 1024
 VALUE_GUARDS: Final = range(2 * GUARDS, 2 * GUARDS + 4096)
 """The narrow guards of indexed values, which all tables share. `GUARDS + guard` is the narrow guard of a whole table."""
 
-Fence = tuple[str, int]
+type Fence = tuple[str, int]
 """A znode that must exist, and its version or -1."""
 
-Lifetimes = Callable[[str], float | None]
+type Lifetimes = Callable[[str], float | None]
 """Returns the lifetime in seconds that a write gives to a key."""
 
 

@@ -16,8 +16,8 @@ from synod.framework.state import Conflict
 _REPEATS_AT_ONCE: Final = 64
 """Hundreds of queries at once would block the event loop, and time out in the queue for connections."""
 
-Versions = dict[int, object]
-ReadGuards = Callable[[Collection[int]], Awaitable[Versions]]
+type Versions = dict[int, object]
+type ReadGuards = Callable[[Collection[int]], Awaitable[Versions]]
 """Returns the current versions of guards."""
 
 

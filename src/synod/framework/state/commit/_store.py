@@ -31,7 +31,7 @@ class Holder(Protocol):
         ...
 
 
-Identity = RequestId | Delivery
+type Identity = RequestId | Delivery
 """Names the record that tells whether a write was already applied: its stored response, or its stored call."""
 
 
@@ -80,7 +80,7 @@ class Loan(NamedTuple):
     terms: Any
 
 
-Borrowed = Sequence[tuple[Loan, bytes | None]]
+type Borrowed = Sequence[tuple[Loan, bytes | None]]
 """The other keys of a transaction, each with its new state, or with None if it was only read."""
 
 

@@ -7,7 +7,7 @@ from synod.client import Cell
 from synod.formats.state import Layout, ModelSchema, Schemas
 from synod.framework.conversion import schema_validator
 
-Checker = Callable[[str, bytes], str | None]
+type Checker = Callable[[str, bytes], str | None]
 """Takes a key and its state. Returns the field that does not fit with the reason, or None."""
 
 

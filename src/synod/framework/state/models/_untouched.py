@@ -38,7 +38,7 @@ class Origin(NamedTuple):
 
 _NEW: Final = Origin()
 
-_Places = list[int | None]
+type _Places = list[int | None]
 """For each item of one list, its index in another list."""
 
 

@@ -36,7 +36,7 @@ _SHARED_KEYS_MAX: Final = 16
 """A read of more keys has its own statement, so that it delays no other read."""
 
 
-_Found = tuple[bytes, bytes] | None
+type _Found = tuple[bytes, bytes] | None
 """The state and the write id of a key, unless it is absent."""
 
 IS_HERE: Final = "FROM synod_state_names WHERE name = $1 AND id = $2 AND is_open"

@@ -31,7 +31,7 @@ _GROWTH: Final = 4
 _LONG_STEPS: Final = 500
 """Beside a walk of this length, the cost of a sample is negligible. A text search also takes a sample in its first round."""
 
-Trial = Callable[[Path, int], Awaitable[bool]]
+type Trial = Callable[[Path, int], Awaitable[bool]]
 """Walks a path for some steps, and returns whether that has filled the page."""
 
 

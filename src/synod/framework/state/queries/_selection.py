@@ -43,7 +43,7 @@ _AS_ZEROS: Final = bytes.maketrans(b"123456789._", b"0" * 11)
 
 _INVERTED: Final = bytes(range(255, -1, -1))
 
-_Forms = Callable[[str], object]
+type _Forms = Callable[[str], object]
 
 
 class Condition(NamedTuple):

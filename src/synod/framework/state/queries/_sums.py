@@ -16,7 +16,7 @@ from synod.framework.conversion import ClassField
 from ._columns import NOT_A_NUMBER, Column, bases_of, column_value
 from ._spellings import respell
 
-Number = int | float | Decimal
+type Number = int | float | Decimal
 
 _EXACT: Final = decimal.Context(prec=decimal.MAX_PREC, Emax=decimal.MAX_EMAX, Emin=decimal.MIN_EMIN)
 

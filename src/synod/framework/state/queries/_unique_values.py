@@ -11,7 +11,7 @@ from synod.framework.state import BadQuery
 from ._columns import NESTED, NONE, Column, column_value
 from ._spellings import Base64
 
-Claim = tuple[tuple[str, ...], tuple[Hashable, ...]]
+type Claim = tuple[tuple[str, ...], tuple[Hashable, ...]]
 """Unique fields, and their values as equality compares them."""
 
 

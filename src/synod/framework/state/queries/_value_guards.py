@@ -22,7 +22,7 @@ from ._table_spec import TableSpec
 _VALUES_MAX: Final = 32
 """A query with more combinations of values depends on its whole table."""
 
-_Prefix = tuple[str, ...]
+type _Prefix = tuple[str, ...]
 
 
 class IndexedTable(NamedTuple):

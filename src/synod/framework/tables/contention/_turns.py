@@ -31,7 +31,7 @@ from synod.client._internal import State, start_loop, start_task, watch_tree
 from synod.framework.state.commit import Versioned, guard_of
 from synod.wire import EVENT_CREATED, EVENT_DATA_CHANGED, EVENT_DELETED, WatcherEvent
 
-Items = frozenset[str]
+type Items = frozenset[str]
 
 CLAIM_S: Final = 0.5
 """The duration of a claim for instant handlers."""

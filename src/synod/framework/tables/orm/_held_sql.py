@@ -45,9 +45,9 @@ from synod.framework._loops import running_loop
 from ._held_transaction import HeldTransaction, Twin
 from ._statements import Write, check_constraints, is_deadlock, write_of
 
-Hook = Callable[[], object]
+type Hook = Callable[[], object]
 
-_DeferredHook = tuple[Context, Hook, bool]
+type _DeferredHook = tuple[Context, Hook, bool]
 """What waits for the true commit: the context to call a hook in, the hook, and whether its errors are only logged."""
 
 CURRENT_SQL: Final[ContextVar[HeldSql | None]] = ContextVar("synod_sql", default=None)

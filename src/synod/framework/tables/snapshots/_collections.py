@@ -31,7 +31,7 @@ from typing import Any, Final, Protocol
 from ._reservation import Part
 from ._snapshot import Change, Contents, is_same, write_contents
 
-Original = Callable[[object], Any]
+type Original = Callable[[object], Any]
 """Returns the caller's object for a private copy. It returns any other value as it is."""
 
 _ABSENT: Final = object()

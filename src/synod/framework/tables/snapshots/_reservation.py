@@ -12,7 +12,7 @@ from collections.abc import Hashable
 from concurrent.futures import Future
 from typing import Final
 
-Part = tuple[int, Hashable]
+type Part = tuple[int, Hashable]
 """The `id` of a collection, and a key of that dict or a member of that set. A list is one part, with None in place of a key."""
 
 _lock: Final = threading.RLock()

@@ -31,7 +31,7 @@ class _Missing(enum.Enum):
 
 _SCALARS: Final = (str, bytes, int, float, type(None), Decimal, UUID, dt.date, dt.time, dt.timedelta, enum.Enum)
 
-Contents = Sequence[Any]
+type Contents = Sequence[Any]
 """The items of a collection, the keys and then the values of a dict, or the attributes of another object."""
 
 

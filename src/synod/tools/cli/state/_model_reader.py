@@ -43,7 +43,7 @@ _SCALARS: Final[dict[object, tuple[str, Callable[[Any], object], object]]] = {
 }
 """For a format or a type of JSON Schema: its spelling, what reads the respelled value, and an example."""
 
-_Notes = list[tuple[str, str]]
+type _Notes = list[tuple[str, str]]
 """The places in a record that need a warning, with the reasons."""
 
 

@@ -36,7 +36,7 @@ from ._columns import Usage
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
 
-_Node = dict[str, Any]
+type _Node = dict[str, Any]
 
 _ORDER_COMPARISONS: Final = ("COMPARE_LESS", "COMPARE_GREATER", "COMPARE_BETWEEN", "COMPARE_NOT_BETWEEN")
 """How the types of the nodes for <, <=, >, >= and BETWEEN begin. The other comparisons test only for equality."""

@@ -32,10 +32,10 @@ from synod.tools.cli._backup import FIND_S, backups_of
 from synod.tools.cli._operator import connected
 lazy from synod.core.storage import BackupReader
 
-WithAdmin = Callable[[Callable[[StateAdmin], Awaitable[Any]]], Any]
+type WithAdmin = Callable[[Callable[[StateAdmin], Awaitable[Any]]], Any]
 """Runs a function in a new session of the cell, and returns its result."""
 
-Entry = tuple[bytes, Row | StoredCall]
+type Entry = tuple[bytes, Row | StoredCall]
 """A key or a call, after the bytes by which an export sorts it."""
 
 _DOWNLOAD_S: Final = 600.0

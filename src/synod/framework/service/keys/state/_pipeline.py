@@ -30,7 +30,7 @@ UNSAVED_MAX: Final = 192
 SERIAL_S: Final = 10.0
 """For how long no pipeline begins after a quota was exceeded, so that each write gets its own outcome."""
 
-_Outcome = asyncio.Future[None]
+type _Outcome = asyncio.Future[None]
 
 
 class Pipelines:

@@ -16,7 +16,7 @@ from synod.framework.state.commit import Loan
 
 from ._lending import Hold
 
-Serve = Callable[[Write, Hold, Send], Awaitable[None]]
+type Serve = Callable[[Write, Hold, Send], Awaitable[None]]
 """Takes a loan to the owner of its key."""
 
 

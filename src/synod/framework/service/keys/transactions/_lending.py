@@ -26,7 +26,7 @@ from synod.framework.shards import Holder, Ownership
 from synod.framework.state import cause_of
 from synod.framework.state.commit import Loan, Store
 
-Hold = Callable[[Loan], Awaitable[bool]]
+type Hold = Callable[[Loan], Awaitable[bool]]
 """Passes a loan to its borrower, and returns at its end whether the borrower has settled it."""
 
 _RETRY_S: Final = 0.1
