@@ -62,7 +62,6 @@ lazy from ._errors import (
     refuse_without_checks,
 )
 lazy from ._invariant import invariant
-lazy from ._mutex import call_locked
 lazy from ._paths import (
     CALLERS_PATH,
     DRAINS_PATH,
@@ -175,7 +174,6 @@ __all__ = [
     "TooOld",
     "Unimplemented",
     "UserError",
-    "call_locked",
     "counted",
     "error_for_code",
     "format_toml",

@@ -50,7 +50,7 @@ class HeldRecord(Protocol):
         """Tell the work of a change, because it ends."""
 
 
-ABSENT: Final = object()
+ABSENT: Final = sentinel("ABSENT")
 """The form of a record that does not exist."""
 
 

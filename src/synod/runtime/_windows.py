@@ -260,11 +260,9 @@ def typed_path(text: str) -> str:
 
 
 def prepare_output() -> None:
-    """Before Python 3.15, redirected output has a code page that lacks most characters. Older consoles show color codes."""
+    """Let older consoles interpret color codes, which they would otherwise show."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            if not os.environ.get("PYTHONIOENCODING"):
-                stream.reconfigure(encoding="utf-8", errors=stream.errors)
             with contextlib.suppress(OSError):  # it is not a console
                 console, mode = msvcrt.get_osfhandle(stream.fileno()), DWORD()
                 kernel32.GetConsoleMode(console, byref(mode))

@@ -13,8 +13,6 @@ from collections.abc import Callable, Iterator
 from os import getpid  # bound here: a test of the application that replaces `os.getpid` must not disable its clients
 from typing import Final
 
-from synod.base import call_locked
-
 type _Reset = Callable[[], object]
 
 _resets: Final[list[_Reset]] = []
@@ -37,7 +35,8 @@ def notice_fork() -> None:
     """Run the resets if this process was forked without them. Other threads that call this wait for the resets."""
     if _state_pid != getpid():
         mutex, pending = _catching_up.setdefault(getpid(), (threading.RLock(), iter(tuple(_resets))))
-        call_locked(mutex, _catch_up, pending)
+        with mutex:
+            _catch_up(pending)
 
 
 def _catch_up(pending: Iterator[_Reset]) -> None:

@@ -68,8 +68,7 @@ class MultiResult(NamedTuple):
 
 
 type ReplyBody = (
-    None
-    | int
+    int
     | bytes
     | str
     | Stat
@@ -81,6 +80,7 @@ type ReplyBody = (
     | tuple[tuple[ACL, ...], Stat]
     | tuple[Id, ...]
     | tuple[MultiResult, ...]
+    | None
 )
 """Every type that the body of a reply can have; the operation decides which."""
 

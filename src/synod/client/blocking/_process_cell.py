@@ -8,7 +8,7 @@ import threading
 import time
 from typing import Final
 
-from synod.base import AuthFailed, SynodError, call_locked
+from synod.base import AuthFailed, SynodError
 from synod.client.connection import _in_process
 from synod.client.protocol._error_messages import revoked
 from synod.runtime.forks import after_fork_in_child, notice_fork
@@ -52,7 +52,8 @@ def process_cell() -> BlockingCell:
     asked = time.monotonic()
     cell = _open_one()
     if cell is None:
-        return call_locked(_mutex, _make, asked)
+        with _mutex:
+            return _make(asked)
     if cell.cell.refusal:  # a view that waits for a lock would otherwise hang until the token is replaced
         raise AuthFailed(revoked("process_cell()"))
     return cell

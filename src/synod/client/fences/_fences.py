@@ -26,7 +26,6 @@ import time
 import weakref
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from contextvars import ContextVar, Token
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from synod.runtime.forks import after_fork_in_child
@@ -64,7 +63,7 @@ class _Listed(NamedTuple):
 
 
 type _ByClient = Mapping[Client, _Listed]
-_NONE: Final[_ByClient] = MappingProxyType({})
+_NONE: Final[_ByClient] = frozendict()
 
 _begun: Final[ContextVar[_ByClient]] = ContextVar("synod_fences", default=_NONE)
 """The fences that this context has begun or copied. The value is replaced, and never changed."""

@@ -9,7 +9,7 @@ watches do not, because they are restored with the last zxid that the client has
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
-from types import MappingProxyType, TracebackType
+from types import TracebackType
 from typing import Final, Self
 
 from synod.base import NoAuth, NoNode, QuotaExceeded, SessionExpired, SynodError, UserError
@@ -88,7 +88,7 @@ class Cache:
         self._depth = None if depth is None else arguments.whole_number(depth, "depth")
         self._on_change = on_change
         self._stats: dict[str, Stat] = {}  # as of the view
-        self._view: Mapping[str, bytes] = MappingProxyType({})
+        self._view: Mapping[str, bytes] = frozendict()
         self._begin()
         self._marked = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -405,7 +405,7 @@ class Cache:
         self._stats = {name: f.stat for name, f in self._known.items() if f.stat is not None}
         if view == self._view and self._first.is_set():
             return
-        self._view = MappingProxyType(view)
+        self._view = frozendict(view)
         self._first.set()
         self._wake()
         if self._on_change is not None:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final
 lazy import sqlite3
 
-from synod.base import BadArguments, LocalProtocolError, NotApplied, call_locked
+from synod.base import BadArguments, LocalProtocolError, NotApplied
 
 TABLE: Final = "synod_fences"
 
@@ -96,13 +96,14 @@ class TokenGuard:
             StaleToken: A higher token was seen. Nothing was changed.
             BadArguments: `token` is not a token. Nothing was changed.
         """
-        call_locked(self._mutex, self._check, resource, token_of(token, resource))
-
-    def _check(self, resource: str, token: int) -> None:
-        highest = self._highest.get(resource, token)
-        if token < highest:
-            raise StaleToken(f"Fencing token {token} for {resource} is stale: {highest} was seen. Nothing was written.")
-        self._highest[resource] = token
+        token = token_of(token, resource)
+        with self._mutex:
+            highest = self._highest.get(resource, token)
+            if token < highest:
+                raise StaleToken(
+                    f"Fencing token {token} for {resource} is stale: {highest} was seen. Nothing was written."
+                )
+            self._highest[resource] = token
 
 
 class SqliteGuard:

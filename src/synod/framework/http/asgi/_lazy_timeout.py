@@ -12,7 +12,7 @@ import types
 from collections.abc import Awaitable, Generator
 from typing import Any, Final
 
-DONE: Final = object()
+DONE: Final = sentinel("DONE")
 """The default for `next(steps, DONE)`, which tells that an operation without a result has finished."""
 
 

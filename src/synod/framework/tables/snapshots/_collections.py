@@ -34,7 +34,7 @@ from ._snapshot import Change, Contents, is_same, write_contents
 type Original = Callable[[object], Any]
 """Returns the caller's object for a private copy. It returns any other value as it is."""
 
-_ABSENT: Final = object()
+_ABSENT: Final = sentinel("_ABSENT")
 """Stands for the value of a key that a dict does not have."""
 
 

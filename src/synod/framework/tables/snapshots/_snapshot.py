@@ -24,10 +24,7 @@ from uuid import UUID
 
 from synod.framework.conversion import attribute_names, is_model
 
-
-class _Missing(enum.Enum):
-    ATTRIBUTE = enum.auto()
-
+_NO_ATTRIBUTE: Final = sentinel("_NO_ATTRIBUTE")
 
 _SCALARS: Final = (str, bytes, int, float, type(None), Decimal, UUID, dt.date, dt.time, dt.timedelta, enum.Enum)
 
@@ -191,7 +188,7 @@ def _attribute_access(names: list[str]) -> _Access:
 
     def write(value: object, before: Contents) -> None:
         for name, item in zip(names, before, strict=True):
-            if item is _Missing.ATTRIBUTE:
+            if item is _NO_ATTRIBUTE:
                 with contextlib.suppress(AttributeError):
                     object.__delattr__(value, name)
             elif item is not _attribute(value, name):
@@ -204,7 +201,7 @@ def _attribute(value: object, name: str) -> object:
     try:
         return getattr(value, name)
     except Exception:  # noqa: BLE001 -- the field of an ORM's object may fail to load itself
-        return _Missing.ATTRIBUTE
+        return _NO_ATTRIBUTE
 
 
 def _read_items(values: list[Any]) -> list[Contents]:
