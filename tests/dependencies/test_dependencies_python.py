@@ -1,4 +1,4 @@
-"""The private parts of the standard library behave as synod expects. `make test-newest` runs this on the newest Python."""
+"""The private parts of the standard library behave as synod expects."""
 
 import asyncio
 import gc

@@ -254,7 +254,7 @@ def test_unusable_classes_are_named():
 
     @dataclass
     class Outer:
-        inner: Local | None = None
+        inner: "Local | None" = None  # noqa: UP037 -- as text, a local name cannot be looked up
 
     with Key().request():
         for model, message in (Outer, "Local, which must be"), (Local, "got Local"), (Order(), "instance of Order"):

@@ -220,9 +220,8 @@ class Reader:
     def _typed_dict(self, kind: Any, hints: dict[str, Any], where: Place) -> Read:
         parts = {name: self._plan(hint, (*where, name)) for name, hint in hints.items()}
         required = [name for name, hint in hints.items() if _is_required(hint, default=name in kind.__required_keys__)]
-        extra_items = getattr(kind, "__extra_items__", None)  # from Python 3.15 on, like `closed`
-        read_extra = self._plan(Any if extra_items is getattr(typing, "NoExtraItems", None) else extra_items, where)
-        is_closed = getattr(kind, "__closed__", False)
+        extra_items, is_closed = kind.__extra_items__, kind.__closed__
+        read_extra = self._plan(Any if extra_items is typing.NoExtraItems else extra_items, where)
 
         def read(form: Any, shape: Shape, place: Place) -> Any:
             if type(form) is not dict:

@@ -477,7 +477,6 @@ def test_an_iterator_in_a_model_is_refused_instead_of_arriving_empty():
         received(kind(items=[1, 2]), kind)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 15), reason="these options are new in Python 3.15")
 def test_a_typed_dictionary_can_limit_its_further_keys():
     class Closed(TypedDict, closed=True):
         id: int

@@ -148,7 +148,7 @@ def hold(hosts, name):
     lock = cell.lock(f"/{name}")
     assert lock.acquire() and system.get_lock("held")
     ends = threading.Event()
-    threading._register_atexit(ends.set)  # before its threads are joined: behind the finalizers, or from 3.14 on before them
+    threading._register_atexit(ends.set)  # before its threads are joined, and before the finalizers
     threading.Thread(target=work, args=(ends,)).start()
 
 if __name__ == "__main__":
