@@ -51,7 +51,7 @@ class CompileHook(BuildHookInterface):
 
     def dependencies(self) -> list[str]:
         """The packages that the build needs if it compiles."""
-        return ["mypy>=1.14", "setuptools"] if _is_requested() else []
+        return ["mypy>=2.5", "setuptools"] if _is_requested() else []
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Compile, and put the extension modules into the wheel beside their sources."""

@@ -41,5 +41,5 @@ __all__ = [
 
 def uwsgi_command() -> list[str] | None:
     """Return the command of the uWSGI that `make .venv/.uwsgi` has built for this Python."""
-    program = Path(sys.executable).with_name("uwsgi")
+    program = Path(sys.executable).with_name("pyuwsgi")
     return [str(program)] if program.exists() else None

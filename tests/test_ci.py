@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -99,18 +100,8 @@ def test_another_processor_is_told_how_to_test_itself_instead_of_emulating_arm64
     assert b"this machine is aarch64" in done.stderr
 
 
-def test_each_night_runs_the_whole_gate_on_the_newest_python(clone):
-    clone.write(".ci/newest", "#!/bin/sh\necho /newest/python").chmod(0o755)
-    targets = clone.targets("--newest")
-    assert set((clone.root / "calls.python").read_text().split()) == {"/newest/python"}
-    assert targets == clone.targets() | {"test-latest"}
-    jobs = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]
-    assert {"run": "bash .ci/run --newest"} in jobs["newest"]["steps"]
-
-
 def test_the_gate_runs_on_the_version_that_the_project_names(clone):
-    clone.write(".python-version", "3.99\n")
-    clone.write(".ci/python", "#!/bin/sh\necho /python/$1").chmod(0o755)
+    clone.write(".ci/python", "#!/bin/sh\necho /python/3.99").chmod(0o755)
     assert clone.run(python="").returncode == 0
     assert set((clone.root / "calls.python").read_text().split()) == {"/python/3.99"}
 
@@ -127,21 +118,27 @@ def test_a_failure_fails_the_run_also_in_a_pipe_or_in_the_background(clone, opti
     assert [step for step in steps if clone.run(*options, failing=step).returncode != 1] == []
 
 
-def test_a_newest_python_that_cannot_be_installed_is_an_error(clone):
-    clone.write("pyproject.toml", '  "Programming Language :: Python :: 3.99",\n')
-    clone.write("bin/micromamba", '#!/bin/sh\necho "cannot $*"; exit 1').chmod(0o755)
+def test_the_package_and_its_tools_name_one_version_of_python():
+    version = (ROOT / ".python-version").read_text().strip()
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    assert project["project"]["requires-python"] == f">={version}"
+    assert project["tool"]["mypy"]["python_version"] == version
+    assert project["tool"]["cibuildwheel"]["build"] == f"cp{version.replace('.', '')}-manylinux_*"
+    assert f"BASE=python:{version}-" in (ROOT / "deploy/Containerfile").read_text()
+
+
+@pytest.mark.parametrize(
+    ("search", "code", "printed"),
+    [("""echo '{"result": {"pkgs": []}}'""", 0, b"SKIPPED: conda-forge has no Windows build"), ("exit 1", 1, b"")],
+    ids=["no build", "no answer"],
+)
+def test_windows_is_skipped_visibly_and_only_without_a_build(clone, search, code, printed):
+    clone.write(".python-version", "3.99\n")
+    clone.write("bin/micromamba", f"#!/bin/sh\n{search}").chmod(0o755)
+    (clone.root / ".venv/bin/python").symlink_to(sys.executable)
     environment = {"PATH": f"{clone.root / 'bin'}:{os.environ['PATH']}"}
-    done = subprocess.run(ROOT / ".ci/newest", cwd=clone.root, env=environment, capture_output=True, check=False)
-    assert (done.returncode, done.stdout) == (1, b"")
-    assert b"python=3.99" in done.stderr
-
-
-def test_each_supported_python_is_tested_and_gets_a_wheel():
-    project = (ROOT / "pyproject.toml").read_text()
-    minors = re.findall(r"Python :: 3\.(\d+)", project)
-    jobs = yaml.safe_load((ROOT / ".github/workflows/tests.yml").read_text())["jobs"]
-    assert jobs["readme"]["strategy"]["matrix"]["python"] == [f"3.{minor}" for minor in minors]
-    assert f"cp3{{{','.join(minors)}}}-manylinux" in project
+    done = subprocess.run(ROOT / ".ci/windows", cwd=clone.root, env=environment, capture_output=True, check=False)
+    assert (done.returncode, done.stdout.partition(b" of Python")[0]) == (code, printed)
 
 
 def test_the_commit_determines_the_examples_and_not_the_order(clone):
@@ -168,7 +165,7 @@ def commands_of(*arguments: str) -> list[str]:
 def test_each_run_of_pytest_stops_early_and_names_its_slow_tests(clone):
     options = re.search(r"options (.+)", clone.run().stdout)[1]
     assert {"--maxfail=3", "--durations=100"} <= set(options.split())
-    for target in ("test", "test-newest", "test-builds", "test-gate", "test-rest"):
+    for target in ("test", "test-builds", "test-gate", "test-rest"):
         runs = [line for line in commands_of(target, f"TEST_OPTIONS={options}") if "--numprocesses" in line]
         assert {options in line for line in runs} == {True}
 

@@ -28,27 +28,10 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # the tests of upgrades take the previous release from the history
       - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2 # installs each Python
+      - uses: mamba-org/setup-micromamba@v2 # installs Python
       # A container sees only the loop devices that existed at its start, and `make power-cuts` needs more.
       - run: for n in $(seq 0 31); do test -e "/dev/loop$n" || mknod "/dev/loop$n" b 7 "$n"; done
       - run: bash .ci/run --${{ matrix.run }}
-
-  newest:
-    # The whole gate on the newest Python, and the newest libraries that only this Python gets.
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    container:
-      image: debian:bookworm
-      options: --init --privileged --tmpfs /dev/shm:exec,size=6g
-    steps:
-      - run: apt-get update && apt-get install --yes ca-certificates git procps
-      - uses: actions/checkout@v6
-        with:
-          persist-credentials: false
-          fetch-depth: 0 # the tests of upgrades take the previous release from the history
-      - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2 # installs that Python
-      - run: bash .ci/run --newest
 
   soak:
     # An hour finds slower leaks than the short run in `.ci/run --thorough`.
@@ -63,7 +46,6 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2 # installs Python
-      - run: echo "PYTHON=$(.ci/python "$(cat .python-version)")" >>"$GITHUB_ENV"
       - run: make soak MINUTES=60
 
   power-cuts:

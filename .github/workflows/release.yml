@@ -17,9 +17,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.15"
+      - uses: actions/setup-python@v6 # the version in .python-version
       - run: python -m pip install build
       - run: python -m build
       - run: python -m pip install dist/*.whl
@@ -41,9 +39,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.15"
+      - uses: actions/setup-python@v6 # the version in .python-version
       - run: python -m pip install cibuildwheel==4.4.0
       - run: python -m cibuildwheel --output-dir dist
       - uses: actions/upload-artifact@v6

@@ -16,17 +16,11 @@ jobs:
   readme:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python }}
+      - uses: actions/setup-python@v6 # the version in .python-version
       - run: make demo
       - run: make test
       - run: make test-compiled SYNOD_OPT_LEVEL=1
@@ -38,14 +32,11 @@ jobs:
       fail-fast: false
       matrix:
         system: [macos-latest, windows-latest]
-        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python }}
+      - uses: actions/setup-python@v6 # the version in .python-version
       - run: python -m pip install . fastapi httpx psutil pytest
       - run: python -m pytest tests/platforms/steps
 

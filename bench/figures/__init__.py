@@ -12,6 +12,6 @@ Measuring needs root and all peers. `make figures` installs the compiled build a
 Each part runs in a network namespace with only loopback, because Restate contacts GitHub at each start, even with its
 telemetry off.
 
-The part `handlers` needs Ray, Dask and Celery in an environment of their own. `make figures` creates it in build/peers, and the
-variable BENCH_PEERS names another directory.
+The part `handlers` needs Ray, Dask and Celery in an environment of their own, with Python 3.14. `make figures` creates it in
+build/peers, and the variable BENCH_PEERS names another directory.
 """

@@ -8,4 +8,5 @@ them, because it can contact the metadata addresses of clouds. The namespaces al
 process, and leave none behind.
 
 The peers have an environment of their own, which lacks synod. So this package imports a subject's library only in that subject.
+That environment has Python 3.14, because Ray has no build for 3.15. This package must therefore run on 3.14.
 """

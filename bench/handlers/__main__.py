@@ -2,6 +2,7 @@
 
 import json
 import os
+import platform
 import subprocess
 import sys
 import traceback
@@ -9,14 +10,15 @@ from pathlib import Path
 
 from ._isolation import RESULT, require_isolation
 from ._scenarios import measure
-from ._subjects import SUBJECTS, Pool
+from ._subjects import OURS, SUBJECTS, Pool
 
 
 def main(name: str, pool: str, scale: str) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     subject = SUBJECTS[name](Pool(pool))
     figures = measure(subject, Pool(pool), float(scale))
-    Path(RESULT).write_text(json.dumps({"versions": subject.versions, "figures": figures}))
+    python = {} if name == OURS else {"Python (Ray, Dask, Celery)": platform.python_version()}
+    Path(RESULT).write_text(json.dumps({"versions": subject.versions | python, "figures": figures}))
 
 
 if __name__ == "__main__":
