@@ -12,12 +12,14 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final
 
+from synod.runtime.contexts import uninherited
+
 _log = logging.getLogger("synod")
 
 DJANGO_DB_MODULE: Final = "django.db"
 """A process that does not have this module in `sys.modules` has no connections of Django."""
 
-_opened: Final[ContextVar[set[str] | None]] = ContextVar("synod_django_connections", default=None)
+_opened: Final[ContextVar[set[str] | None]] = uninherited(ContextVar("synod_django_connections", default=None))
 """The aliases of the databases to which the current coroutine has connected."""
 
 

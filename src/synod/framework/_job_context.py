@@ -7,15 +7,19 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from typing import Final
 
+from synod.runtime.contexts import uninherited
+
 type StopJobs = Callable[[], Awaitable[None]]
 
-LIFESPAN_JOBS: Final[ContextVar[tuple[list[StopJobs], ...]]] = ContextVar("synod.lifespan_jobs", default=())
+LIFESPAN_JOBS: Final[ContextVar[tuple[list[StopJobs], ...]]] = uninherited(
+    ContextVar("synod.lifespan_jobs", default=())
+)
 """A list for each service in whose lifespan this code runs. `Jobs` adds itself, to be stopped before the service leaves."""
 
-IS_JOBS_PROCESS: Final = ContextVar("synod.is_jobs_process", default=False)
+IS_JOBS_PROCESS: Final = uninherited(ContextVar("synod.is_jobs_process", default=False))
 """Set by `Jobs.run`, whose process never becomes an instance of a service."""
 
-_current: Final[ContextVar[JobContext | None]] = ContextVar("synod.job", default=None)
+_current: Final[ContextVar[JobContext | None]] = uninherited(ContextVar("synod.job", default=None))
 
 
 class JobContext:

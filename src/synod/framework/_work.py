@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from typing import Final, Protocol
 
 from synod.base import UserError
+from synod.runtime.contexts import uninherited
 
 _KEYS_MAX: Final = 1000
 """For so many records beyond those that it holds, the work remembers what is stored. It remembers as many lost changes."""
@@ -116,7 +117,7 @@ class Work:
         )
 
 
-CURRENT_WORK: Final[ContextVar[Work | None]] = ContextVar("synod_work", default=None)
+CURRENT_WORK: Final[ContextVar[Work | None]] = uninherited(ContextVar("synod_work", default=None))
 """Each request resets it, because a script may serve requests in its own context."""
 
 

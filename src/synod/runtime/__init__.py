@@ -12,6 +12,7 @@
 - `annotations` reads signatures and annotations, which Python evaluates late.
 - `background` logs the failures of tasks that nobody awaits.
 - `thread_pools` patches the standard library's pools, so that locks and transactions reach their jobs.
+- `contexts` keeps synod's context variables out of new threads.
 - `must_await` refuses the truth test of a coroutine that was not awaited.
 - `listeners` lets a port close without losing a connection that it has just accepted.
 - `own_address` decides which addresses belong to this machine.

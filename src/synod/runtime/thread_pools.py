@@ -11,7 +11,7 @@ Each method is replaced for the whole process, when it is first needed. The repl
 call, so the order of the registrations does not matter. `run_in_executor` and `asyncio.to_thread` call `submit`.
 
 Only the registered variables are passed on, because those of a framework may stand for a connection of one thread. A job in another
-process or interpreter gets none, and neither does a `threading.Thread`, which may serve other code long after its starter.
+process or interpreter gets none, and neither does a `threading.Thread`; see `contexts`.
 """
 
 import functools

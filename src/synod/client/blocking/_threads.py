@@ -18,6 +18,7 @@ import inspect
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
+from contextvars import Context
 from typing import Any, Final
 
 from synod.base import SynodError, UserError
@@ -216,7 +217,7 @@ class LoopThread:
         self._started = threading.Lock()
         self._started.acquire()
         self.loop.call_soon(self._started.release)
-        self.thread = threading.Thread(target=self._serve, name=name, daemon=True)
+        self.thread = threading.Thread(target=self._serve, name=name, daemon=True, context=Context())
         self.thread.start()
         try:
             self._started.acquire()

@@ -20,6 +20,7 @@ from typing import Any, Final, cast
 from synod.base import LockLost
 from synod.client.connection._clock import loop_here
 from synod.client.protocol._error_messages import refused
+from synod.runtime.contexts import uninherited
 from synod.runtime.must_await import CoroutineFunction, UnawaitedCall
 from synod.wire import ERR_NO_NODE, OK, OP_ERROR, VERSION_ANY, Check, Create, Delete, Multi, Reader, Request, SetData
 lazy from synod.client.znodes._client import Client
@@ -39,7 +40,7 @@ _CHECKED_CHANGES_MAX: Final = 4_096
 _CHECKED_BYTES_MAX: Final = 512 << 10
 """Half of what one transaction may have. A larger write gets no checks in the cell, which could push it over that limit."""
 
-locks_of_write: Final[ContextVar[Sequence[Held]]] = ContextVar("synod_locks_of_write", default=())
+locks_of_write: Final[ContextVar[Sequence[Held]]] = uninherited(ContextVar("synod_locks_of_write", default=()))
 """The locks that the running call depends on. It is empty once that call has ended, also in copies of its context."""
 
 

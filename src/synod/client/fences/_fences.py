@@ -28,6 +28,7 @@ from collections.abc import Callable, Hashable, Iterable, Mapping
 from contextvars import ContextVar, Token
 from typing import Final, NamedTuple
 
+from synod.runtime.contexts import uninherited
 from synod.runtime.forks import after_fork_in_child
 from synod.runtime.thread_pools import pass_to_pool_jobs
 lazy from synod.client.znodes._client import Client
@@ -65,10 +66,10 @@ class _Listed(NamedTuple):
 type _ByClient = Mapping[Client, _Listed]
 _NONE: Final[_ByClient] = frozendict()
 
-_begun: Final[ContextVar[_ByClient]] = ContextVar("synod_fences", default=_NONE)
+_begun: Final[ContextVar[_ByClient]] = uninherited(ContextVar("synod_fences", default=_NONE))
 """The fences that this context has begun or copied. The value is replaced, and never changed."""
 
-_inherited: Final[ContextVar[_ByClient]] = ContextVar("synod_fences_of_job", default=_NONE)
+_inherited: Final[ContextVar[_ByClient]] = uninherited(ContextVar("synod_fences_of_job", default=_NONE))
 """The fences of the code that has given this job to a thread pool."""
 
 _client_wide: Final[dict[Fence, None]] = {}

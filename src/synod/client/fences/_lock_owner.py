@@ -21,6 +21,7 @@ from pathlib import Path
 from types import CodeType, FrameType, FunctionType
 from typing import Any, Final
 
+from synod.runtime.contexts import uninherited
 from synod.runtime.libraries import PYTHON, unsupported
 
 
@@ -196,7 +197,7 @@ def may_change_context() -> bool:
 _POOL_MODULES: Final = ("anyio.", "asgiref.", "concurrent.futures.", "trio.")
 """Their threads call `__enter__` and `__exit__` as two jobs."""
 
-_for_thread: ContextVar[tuple[object, ThreadCaller] | None] = ContextVar("synod_for_thread", default=None)
+_for_thread: ContextVar[tuple[object, ThreadCaller] | None] = uninherited(ContextVar("synod_for_thread", default=None))
 """A task that a thread waits for, and the `ThreadCaller` that waits. Tasks that it starts inherit this value."""
 
 

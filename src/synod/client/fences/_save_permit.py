@@ -19,9 +19,10 @@ from contextvars import ContextVar
 from typing import Final
 
 from synod.base import NotApplied
+from synod.runtime.contexts import uninherited
 from synod.runtime.thread_pools import pass_to_pool_jobs
 
-_current: Final[ContextVar[SavePermit | None]] = ContextVar("synod_save_permit", default=None)
+_current: Final[ContextVar[SavePermit | None]] = uninherited(ContextVar("synod_save_permit", default=None))
 
 
 class SavePermit:

@@ -18,6 +18,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from synod.base import LockLost
+from synod.runtime.contexts import uninherited
 from synod.runtime.libraries import PYTHON, warn_unsupported
 
 if TYPE_CHECKING:
@@ -142,7 +143,7 @@ def _has_cancellation_pending(task: asyncio.Future[object]) -> bool:
     return waiter is not None and _has_cancellation_pending(waiter)
 
 
-_blocks: ContextVar[tuple[_Block, ...]] = ContextVar("synod_locks", default=())
+_blocks: ContextVar[tuple[_Block, ...]] = uninherited(ContextVar("synod_locks", default=()))
 """The blocks that enclose the current code, or the code that started its task."""
 
 

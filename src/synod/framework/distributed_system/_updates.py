@@ -28,6 +28,7 @@ from synod.base import NotApplied, SynodError
 from synod.framework.key_locks import TRY_S, Key, key_bytes
 from synod.framework.state.models import decode
 from synod.runtime.background import reported
+from synod.runtime.contexts import uninherited
 
 from ._changes import Change
 from ._locked_keys import LockedKey, lock_for_update, save_keys
@@ -56,7 +57,7 @@ class _Turn:
     failure: asyncio.Future[Exception | None] = field(default_factory=_future)  # of the write
 
 
-_running: Final[ContextVar[tuple[_Turn, ...]]] = ContextVar("synod_updates", default=())
+_running: Final[ContextVar[tuple[_Turn, ...]]] = uninherited(ContextVar("synod_updates", default=()))
 
 
 def state_in_update(lock: HeldLock) -> bytes | None:

@@ -10,6 +10,7 @@ from typing import Final
 from synod.base import SynodError
 from synod.client import Cell
 from synod.client.recipes import Lock
+from synod.runtime.contexts import uninherited
 
 TRY_S: Final = 1.0
 """Maximum wait of a caller that tries once. It covers a healthy cell's response, not another holder's release."""
@@ -56,7 +57,7 @@ async def _token_of_first(cell: Cell, path: str) -> int | None:
     return None if stat is None else stat.czxid
 
 
-REQUEST_LOCK: ContextVar[tuple[object, Lock] | None] = ContextVar("synod_request", default=None)
+REQUEST_LOCK: ContextVar[tuple[object, Lock] | None] = uninherited(ContextVar("synod_request", default=None))
 
 
 @contextlib.contextmanager

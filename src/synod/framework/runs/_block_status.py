@@ -15,6 +15,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
+from synod.runtime.contexts import uninherited
+
 
 @dataclass(slots=True, eq=False)
 class BlockStatus:
@@ -51,5 +53,5 @@ class BlockStatus:
         return self.has_discarded and not self.is_noticed
 
 
-UNSETTLED_BLOCKS: Final[ContextVar[list[BlockStatus] | None]] = ContextVar("synod_blocks", default=None)
+UNSETTLED_BLOCKS: Final[ContextVar[list[BlockStatus] | None]] = uninherited(ContextVar("synod_blocks", default=None))
 """The list of the current request, if the middleware `KeyedRequests` serves it. In a service, the list is `Run.unsettled_blocks`."""

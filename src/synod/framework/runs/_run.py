@@ -16,6 +16,7 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final
 
 from synod.base import LockLost, NotApplied, UserError
+from synod.runtime.contexts import uninherited
 
 from ._shown_names import shown_loss
 lazy from ._block_status import BlockStatus
@@ -24,7 +25,7 @@ lazy from ._turn import Execution, Turn
 
 _ENDED: Final = "its request has ended"
 
-CURRENT_RUN: Final[ContextVar[Run | None]] = ContextVar("synod_run", default=None)
+CURRENT_RUN: Final[ContextVar[Run | None]] = uninherited(ContextVar("synod_run", default=None))
 
 
 class Run:

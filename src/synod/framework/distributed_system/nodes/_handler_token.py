@@ -5,8 +5,9 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 
 from synod.framework.runs import Run, run_if_any
+from synod.runtime.contexts import uninherited
 
-_token: ContextVar[tuple[int | None, Run | None]] = ContextVar("synod_fencing_token", default=(None, None))
+_token: ContextVar[tuple[int | None, Run | None]] = uninherited(ContextVar("synod_fencing_token", default=(None, None)))
 """The token of a system's handler, and the run that has called that system."""
 
 

@@ -14,13 +14,14 @@ from typing import Final
 
 from synod.base import NotApplied
 from synod.framework.runs import run_if_any
+from synod.runtime.contexts import uninherited
 
 from ._problems import Problem
 from ._types import Scope
 
 _IN_SCOPE: Final = "synod.effects"  # services that wrap each other share the count
 
-_CURRENT: Final[ContextVar[Effects | None]] = ContextVar("synod_effects", default=None)
+_CURRENT: Final[ContextVar[Effects | None]] = uninherited(ContextVar("synod_effects", default=None))
 
 
 class Effects:

@@ -12,11 +12,12 @@ from urllib.parse import quote, unquote
 
 from synod.framework.http.asgi import Scope
 from synod.framework.runs import run_if_any
+from synod.runtime.contexts import uninherited
 
 CHAIN_HEADER: Final = b"synod-chain"
 """Lists the keys of the runs that are waiting for this request."""
 
-_passed_on: Final[ContextVar[Sequence[str]]] = ContextVar("synod_chain", default=())
+_passed_on: Final[ContextVar[Sequence[str]]] = uninherited(ContextVar("synod_chain", default=()))
 """The chain of the current request if that request has no run itself, such as a read."""
 
 

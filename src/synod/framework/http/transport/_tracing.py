@@ -6,11 +6,12 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from synod.base import Span, hook, measure
+from synod.runtime.contexts import uninherited
 
 EXTENSION: Final = "synod"
 """On a request: `extensions={"synod": {"key": b"...", "read": True}}`. On a response: the instance that responded."""
 
-_span: ContextVar[Span | None] = ContextVar("synod_request_span", default=None)
+_span: ContextVar[Span | None] = uninherited(ContextVar("synod_request_span", default=None))
 
 
 def failed_attempt(instance: str, failure: Exception) -> None:

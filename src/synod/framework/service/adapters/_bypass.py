@@ -22,13 +22,14 @@ from synod.framework.http.asgi import App, Message, Receive, Scope, Send
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
 from synod.framework.state.saves import Saves
+from synod.runtime.contexts import uninherited
 
 from ._shared import is_restart
 
 APP_IN_SCOPE: Final = "synod.app"
 """What the service calls in place of its application."""
 
-BYPASSING: Final[ContextVar[object]] = ContextVar("synod_bypassing", default=None)
+BYPASSING: Final[ContextVar[object]] = uninherited(ContextVar("synod_bypassing", default=None))
 """The application whose request the calling code serves, if no service has passed that request on."""
 
 _ADMITTED: Final = contextlib.nullcontext()

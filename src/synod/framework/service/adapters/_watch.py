@@ -13,11 +13,12 @@ from typing import Final
 from synod.framework.http.asgi import Scope, note_cause
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
+from synod.runtime.contexts import uninherited
 
 type StatusOf = Callable[[BaseException], int | None]
 """Returns the status of a framework's HTTP exception, and None for any other exception."""
 
-_CURRENT: Final[ContextVar[Watch | None]] = ContextVar("synod_watch", default=None)
+_CURRENT: Final[ContextVar[Watch | None]] = uninherited(ContextVar("synod_watch", default=None))
 
 
 class Watch:

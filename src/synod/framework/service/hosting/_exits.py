@@ -16,8 +16,9 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from synod.framework.runs import CURRENT_RUN
+from synod.runtime.contexts import uninherited
 
-_IN_UNKEYED_REQUEST: Final = ContextVar("synod_in_unkeyed_request", default=False)
+_IN_UNKEYED_REQUEST: Final = uninherited(ContextVar("synod_in_unkeyed_request", default=False))
 
 
 def exit_as_error(error: BaseException) -> RuntimeError:

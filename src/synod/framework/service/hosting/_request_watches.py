@@ -5,6 +5,7 @@ from typing import Final
 from weakref import WeakSet
 
 from synod.framework.state.changes import FeedSubscription, Subscription
+from synod.runtime.contexts import uninherited
 
 
 class RequestWatches:
@@ -36,7 +37,7 @@ class RequestWatches:
         del self._before  # it refers to the connection's previous request
 
 
-_REQUEST: Final[ContextVar[RequestWatches | None]] = ContextVar("synod.watches", default=None)
+_REQUEST: Final[ContextVar[RequestWatches | None]] = uninherited(ContextVar("synod.watches", default=None))
 
 
 def release_with_request(subscription: Subscription | FeedSubscription) -> None:

@@ -11,11 +11,12 @@ from typing import Final
 
 from synod.base import NotApplied, OutcomeUnknown
 from synod.framework.http.asgi import App, Effects, Message, Problem, Receive, Scope, Send
+from synod.runtime.contexts import uninherited
 
 RETRY_AFTER_S: Final = 5
 """The `Retry-After` of a write that has failed because its site is offline."""
 
-_CURRENT: Final[ContextVar[SiteCalls | None]] = ContextVar("synod_site_calls", default=None)
+_CURRENT: Final[ContextVar[SiteCalls | None]] = uninherited(ContextVar("synod_site_calls", default=None))
 
 
 class SiteCalls:

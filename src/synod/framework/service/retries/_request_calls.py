@@ -12,10 +12,11 @@ from synod.base import OutcomeUnknown
 from synod.framework.http.asgi import Message, Problem, Receive, Send
 from synod.framework.runs import Run
 from synod.framework.service.kinds import Handler, Write
+from synod.runtime.contexts import uninherited
 
 _log = logging.getLogger("synod.state")
 
-CURRENT_CALLS: Final[ContextVar[RequestCalls | None]] = ContextVar("synod_calls", default=None)
+CURRENT_CALLS: Final[ContextVar[RequestCalls | None]] = uninherited(ContextVar("synod_calls", default=None))
 
 
 class NumberedCalls(Protocol):

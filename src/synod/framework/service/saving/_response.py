@@ -32,6 +32,7 @@ from synod.framework.state import StateMismatch
 from synod.framework.state.saves import KeyState, Saves
 from synod.framework.tables import Taken, Transaction
 from synod.framework.tables.orm import HeldSql
+from synod.runtime.contexts import uninherited
 
 from ._decision import Decision, decide
 from ._errors import problem_of
@@ -42,7 +43,7 @@ _log = logging.getLogger("synod.state")
 START: Final = "http.response.start"
 BODY: Final = "http.response.body"
 
-CURRENT_RESPONSE: Final[ContextVar[SavingResponse | None]] = ContextVar("synod_response", default=None)
+CURRENT_RESPONSE: Final[ContextVar[SavingResponse | None]] = uninherited(ContextVar("synod_response", default=None))
 
 
 def current_response() -> SavingResponse | None:

@@ -7,6 +7,7 @@ from typing import Final, Protocol
 from synod.base import NotApplied
 from synod.framework.http.asgi import Send
 from synod.framework.tables import Transaction
+from synod.runtime.contexts import uninherited
 
 from ._progress import Progress
 
@@ -73,4 +74,4 @@ class AttemptHandler(Protocol):
     def __call__(self, send: Send, attempt: Attempt | None = None) -> Awaitable[None]: ...
 
 
-CURRENT_ATTEMPT: Final[ContextVar[Attempt | None]] = ContextVar("synod_attempt", default=None)
+CURRENT_ATTEMPT: Final[ContextVar[Attempt | None]] = uninherited(ContextVar("synod_attempt", default=None))

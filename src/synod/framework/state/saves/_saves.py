@@ -14,10 +14,13 @@ from synod.base import OutcomeUnknown, SynodError, UserError
 from synod.formats.state import StoredCall
 from synod.framework.runs import Run, run_if_any
 from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, CallSender
+from synod.runtime.contexts import uninherited
 
 from ._copies import Copy
 
-CURRENT_SAVES: Final[ContextVar[tuple[Saves | None, Run | None]]] = ContextVar("synod_state", default=(None, None))
+CURRENT_SAVES: Final[ContextVar[tuple[Saves | None, Run | None]]] = uninherited(
+    ContextVar("synod_state", default=(None, None))
+)
 """Those of the current request, with the run in which they were set. A function of another service may run in this context."""
 
 _sending: Final = threading.Lock()  # a thread may send while the event loop begins the last save

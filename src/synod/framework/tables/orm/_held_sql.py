@@ -41,6 +41,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from synod.framework._loops import running_loop
+from synod.runtime.contexts import uninherited
 
 from ._held_transaction import HeldTransaction, Twin
 from ._statements import Write, check_constraints, is_deadlock, write_of
@@ -50,7 +51,7 @@ type Hook = Callable[[], object]
 type _DeferredHook = tuple[Context, Hook, bool]
 """What waits for the true commit: the context to call a hook in, the hook, and whether its errors are only logged."""
 
-CURRENT_SQL: Final[ContextVar[HeldSql | None]] = ContextVar("synod_sql", default=None)
+CURRENT_SQL: Final[ContextVar[HeldSql | None]] = uninherited(ContextVar("synod_sql", default=None))
 """Where the patches find the `HeldSql` of the attempt that is running."""
 
 _log = logging.getLogger("synod.state")

@@ -20,13 +20,14 @@ from synod.client._internal import SavePermit
 from synod.framework.distributed_system.locks import FencingBlock, HeldLock, Locks, lock_of_caller, this_owner
 from synod.framework.distributed_system.nodes import token_set
 from synod.framework.distributed_system.requests import Request
+from synod.runtime.contexts import uninherited
 
 from ._frames import Ancestor, Head
 from ._lines import Slots
 from ._types import HandlerTypes
 from ._values import decode_value
 
-_current: Final[ContextVar[Invocation | None]] = ContextVar("synod_invocation", default=None)
+_current: Final[ContextVar[Invocation | None]] = uninherited(ContextVar("synod_invocation", default=None))
 
 _NO_SPAN: Final = contextlib.nullcontext()
 

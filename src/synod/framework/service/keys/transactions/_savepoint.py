@@ -14,10 +14,11 @@ from synod.framework.shards import RUN_S
 from synod.framework.state.commit import Loan
 from synod.framework.state.saves import CURRENT_SAVES, KeyState, Saves
 from synod.framework.tables import Phase
+from synod.runtime.contexts import uninherited
 
 lazy from ._attempt import KeyedAttempt
 
-CURRENT: Final[ContextVar[Savepoint | None]] = ContextVar("synod_savepoint", default=None)
+CURRENT: Final[ContextVar[Savepoint | None]] = uninherited(ContextVar("synod_savepoint", default=None))
 """That of the running function. The handler's own is created on first use."""
 
 _READING: Final = Keyed()
