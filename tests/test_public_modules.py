@@ -1,6 +1,7 @@
 """Modules import lazily, yet every name works, and a project that does not use synod does not load it."""
 
 import importlib
+import inspect
 import json
 import subprocess
 import sys
@@ -32,6 +33,15 @@ for name in list(vars(synod)):
 def test_every_lazy_import_can_be_resolved():
     """A lazy import fails only at its first use, which may be a rare path of errors."""
     printed_by(RESOLVE_ALL)
+
+
+@pytest.mark.parametrize("name", ["", ".balance", ".client", ".jobs", ".recipes", ".service", ".settings", ".stores"])
+def test_the_annotations_of_public_names_can_be_evaluated(name):
+    """`inspect.signature`, and so FastAPI's `Depends`, raises for a name that only type checkers import."""
+    module = importlib.import_module(f"synod{name}")
+    exports = [getattr(module, export) for export in module.__all__]
+    methods = [member for export in exports if inspect.isclass(export) for _, member in inspect.getmembers(export)]
+    assert [inspect.signature(function) for function in filter(inspect.isfunction, exports + methods)]
 
 
 def test_synod_service_has_the_names_of_its_packages_and_no_others():
