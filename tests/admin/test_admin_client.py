@@ -85,13 +85,13 @@ async def test_an_invalid_status_is_a_failed_request(is_async: bool) -> None:
 async def test_a_machine_reports_each_replica_that_is_too_old_once(caplog: pytest.LogCaptureFixture) -> None:
     """Its own replica may already vote beside that one, and then the machine has no wait to explain."""
     surveyor = Surveyor(SimpleNamespace(context=lambda: None, signer=SimpleNamespace(fingerprint="")))
-    async with responding(response(200, {"role": "leader", "version": "0.10.0"})) as address:
+    async with responding(response(200, {"role": "leader", "version": "0.11.0"})) as address:
         for _ in range(2):
             found = await asyncio.to_thread(surveyor.survey, {Entry("a"): address})
-            assert found.silent == {Entry("a"): "runs a version of synod before 0.11.0"}
+            assert found.silent == {Entry("a"): "runs a version of synod before 0.12.0"}
     (warning,) = caplog.messages
-    assert warning.startswith("a: the replica runs synod 0.10.0")
-    assert "Upgrade the cell to 0.11.0 first" in warning
+    assert warning.startswith("a: the replica runs synod 0.11.0")
+    assert "Upgrade the cell to 0.12.0 first" in warning
 
 
 async def test_only_the_leader_says_that_a_replica_is_safe_to_stop() -> None:

@@ -65,16 +65,16 @@ def test_a_machine_assumes_nothing_that_a_replica_does_not_report(missing: str) 
     assert (found.status, found.reason) == (None, f"response.{missing} is missing")
 
 
-@pytest.mark.parametrize("version", ["0.1.0", "0.9.0", "0.10.0"])
+@pytest.mark.parametrize("version", ["0.1.0", "0.9.0", "0.10.0", "0.11.0"])
 def test_a_replica_that_is_too_old_gets_advice_whatever_fields_it_lacks(version: str) -> None:
     found = received({"role": "leader", "version": version})
     assert (found.status, found.failure) == (None, "too old")
     advice = table([row_of(found, StatusCredentials())], 400)[-1]
     assert advice.startswith(f"db1:2181: the replica runs synod {version}, which is too old")
-    assert "Upgrade the cell to 0.11.0 first" in advice
+    assert "Upgrade the cell to 0.12.0 first" in advice
 
 
-@pytest.mark.parametrize("version", ["0.11.0", "0.11.0.dev1", "0.100.0", "1.0.0", "custom"])
+@pytest.mark.parametrize("version", ["0.12.0", "0.12.0.dev1", "0.100.0", "1.0.0", "custom"])
 def test_the_previous_release_and_later_ones_are_accepted(version: str) -> None:
     assert received(status_with(version=version)).status is not None
 

@@ -6,7 +6,7 @@ from typing import Final
 __version__ = "0.13.0"
 """As in pyproject.toml. Reading the package's metadata instead would slow down every start."""
 
-OLDEST_SUPPORTED: Final = "0.11.0"
+OLDEST_SUPPORTED: Final = "0.12.0"
 """The release from which a rolling upgrade works. Stored data of every release opens."""
 
 
@@ -16,6 +16,6 @@ def is_too_old(version: str) -> bool:
 
 
 def _release_of(version: str) -> tuple[int, ...]:
-    """Return the first two numbers, so that `0.11.0.dev1` counts as 0.11. Return () for a version of another form."""
+    """Return the first two numbers, so that `0.12.0.dev1` counts as 0.12. Return () for a version of another form."""
     numbers = re.match(r"([0-9]{1,9})\.([0-9]{1,9})", version)
     return tuple(map(int, numbers.groups())) if numbers else ()

@@ -1,4 +1,4 @@
-"""Nothing starts or writes beside an instance of a release before 0.11.0, and nothing else is refused."""
+"""Nothing starts or writes beside an instance of a release before 0.12.0, and nothing else is refused."""
 
 import asyncio
 import json
@@ -12,7 +12,7 @@ from _waiting import wait_until
 from synod.framework.directory import _old_instances
 
 ENTRY = "/shards/shop/instances/web1"
-ADVICE = "Upgrade all instances to 0.11.0 first, or stop them all"
+ADVICE = "Upgrade all instances to 0.12.0 first, or stop them all"
 
 
 class Item(BaseModel):
@@ -55,7 +55,7 @@ async def changes_in(cell, path="/"):
     return found
 
 
-@pytest.mark.parametrize("version", [None, "0.5.0", "0.9.0", "0.10.3.dev1"])
+@pytest.mark.parametrize("version", [None, "0.5.0", "0.9.0", "0.11.3.dev1"])
 @pytest.mark.parametrize("process", ["instance", "script"])
 async def test_a_process_does_not_start_beside_an_old_instance(cell, no_wait, version, process):
     """With tables, it would miss the conflicts with 0.5.0, whose writes advance no guards."""
@@ -67,7 +67,7 @@ async def test_a_process_does_not_start_beside_an_old_instance(cell, no_wait, ve
     assert await changes_in(cell) == before
 
 
-@pytest.mark.parametrize("version", ["0.11.0", "0.11.0.dev1", "0.12.0rc1+local", "0.100.0", "1.0.0", "main"])
+@pytest.mark.parametrize("version", ["0.12.0", "0.12.0.dev1", "0.13.0rc1+local", "0.100.0", "1.0.0", "main"])
 async def test_an_instance_starts_beside_a_supported_one(cell, no_wait, caplog, version):
     """Neither an old instance of another service nor a znode that is no entry is in its way."""
     await add_instance(cell, version)
@@ -81,7 +81,7 @@ async def test_an_instance_starts_beside_a_supported_one(cell, no_wait, caplog, 
 
 
 async def test_a_start_waits_for_the_entry_of_a_stopped_instance_to_expire(cell, caplog):
-    await add_instance(cell, "0.10.0")
+    await add_instance(cell, "0.11.0")
     app, items, put = shop()
 
     async def use():
@@ -98,7 +98,7 @@ async def test_a_start_waits_for_the_entry_of_a_stopped_instance_to_expire(cell,
 async def test_an_old_instance_that_joins_later_is_reported_once_and_stops_nothing(cell, caplog):
     app, _, put = shop()
     async with app:
-        await add_instance(cell, "0.10.0")
+        await add_instance(cell, "0.11.0")
         await add_instance(cell, "0.9.0", "/shards/shop/instances/web2")
         await wait_until(lambda: "web2 of shop runs synod 0.9.0" in caplog.text, "the report")
         await put(Item(id=1))
@@ -117,7 +117,7 @@ async def test_a_command_reads_beside_an_old_instance_but_does_not_write(cell, s
     app, _, put = shop()
     async with app:
         await put(Item(id=1, price=3))
-        await add_instance(cell, "0.10.0")
+        await add_instance(cell, "0.11.0")
         refused = await state(*change, "--yes")
         assert refused.returncode != 0
         assert ADVICE in refused.stderr

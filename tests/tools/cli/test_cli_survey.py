@@ -233,7 +233,7 @@ async def test_a_command_tells_once_how_to_upgrade_a_cell_that_is_too_old():
     async with answering(ports, [{"role": role, "version": "0.5.0"} for role in ("leader", "follower")]):
         with pytest.raises(Unavailable) as refusal:
             await asyncio.to_thread(find_leader, ",".join(f"127.0.0.1:{port}" for port in ports), Deadline(TIMEOUT_S))
-    assert str(refusal.value).count("Upgrade the cell to 0.11.0 first") == 1
+    assert str(refusal.value).count("Upgrade the cell to 0.12.0 first") == 1
 
 
 async def test_a_replica_that_has_not_met_the_leader_cannot_name_its_address():

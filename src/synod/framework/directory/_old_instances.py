@@ -1,4 +1,4 @@
-"""Notices instances of a release before 0.11.0, beside which this release cannot run.
+"""Notices instances of a release before `OLDEST_SUPPORTED`, beside which this release cannot run.
 
 A process that would use a service's keys or data refuses to start, and a command refuses to write. An old instance that joins
 later cannot be kept out, since its code has no such check. `Directory` then logs an error, and the running instances continue.

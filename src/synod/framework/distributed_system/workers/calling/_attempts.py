@@ -166,11 +166,7 @@ class Attempts:
     async def _attempt(self, claim: Claim) -> RequestOutcome | None:
         """Run the request in a claimed slot. Return its outcome, or None if it needs another attempt."""
         worker = claim.worker
-        if worker.entry.revision:
-            asks_to_save = self._repetition.must_ask_to_save()
-        else:
-            await self._prepare_for_previous_release(worker)
-            asks_to_save = False
+        asks_to_save = self._repetition.must_ask_to_save()
         head = self._call.head._replace(
             lock_wait_s=self._allowed_lock_wait_s(), keep_slot_s=self._keep_slot_s, asks_to_save=asks_to_save
         )
@@ -199,15 +195,6 @@ class Attempts:
         finally:
             if claim.may_have_started:
                 self._requests[worker.label] += 1
-
-    async def _prepare_for_previous_release(self, worker: KnownWorker) -> None:
-        """Do what a worker of 0.11.0 needs. It converts no values, and does not ask before it saves."""
-        if why_not_plain := self._call.head.not_plain:  # its handler would get the JSON form of the value
-            raise UserError(
-                f"{why_not_plain} For other types, upgrade synod on the worker {worker.label}. The request was not applied."
-            )
-        if self._call.permit is not None:
-            await self._call.permit.require()
 
     def _outcome_of(self, last_frame: Frame, worker: KnownWorker) -> RequestOutcome | None:
         """Return the outcome of a handler that has run, or None if the request is repeated."""

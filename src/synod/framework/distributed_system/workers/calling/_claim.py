@@ -32,6 +32,7 @@ from synod.framework.distributed_system.workers.common import (
     Silent,
 )
 from synod.framework.http.peers import NotSent
+from synod.runtime.version import OLDEST_SUPPORTED, is_too_old
 
 from ._known_worker import KnownWorker
 
@@ -44,7 +45,7 @@ class WorkerFailed(Exception):
 
 
 class Declined(WorkerFailed):
-    """The worker has sent DECLINED, which guarantees that the handler did not start and will not start.
+    """The worker has sent DECLINED, or is too old to be asked. The handler did not start and will not start.
 
     Attributes:
         is_healthy: whether the caller may try the same worker again immediately.
@@ -85,6 +86,8 @@ class Claim:
         Raises:
             NoAuth: this client may not write the namespace, so it may not call the workers.
         """
+        if is_too_old(version := self.worker.entry.synod):  # it would save without asking, and would not convert values
+            raise Declined(f"runs synod {version}, which is too old. Upgrade it to {OLDEST_SUPPORTED} first")
         try:
             proof = await registry.prove_write_access()
             self._channel = await self.worker.channel(proof, connect_s)

@@ -106,7 +106,7 @@ class Suspects[W: Hashable]:
     def note_failure(self, worker: W, failure: Failure, peers: Collection[W]) -> None:
         """Count a handler that has raised an exception."""
         record = self.records.setdefault(worker, _Record())
-        record.run = failure.in_a_row or record.run + 1
+        record.run = failure.in_a_row
         record.usual_run = min(max(record.usual_run, record.run), _USUAL_RUN_MAX)
         self._note_result(worker)
         if (suspicion := self._suspicions.get(worker)) is not None:

@@ -28,7 +28,6 @@ class Phase(IntEnum):
 
     QUEUED = auto()  # it waits for a slot
     PREPARING = auto()  # it has a slot, and waits for a frame of the caller
-    CHANGING_SLOT = auto()  # it has a slot of the worker, and waits for one of its operation
     LOCKING = auto()  # a write has a slot, and waits for its lock
     PARKED = auto()  # a write waits for its lock without a slot
     NEEDS_SLOT = auto()  # a write has its lock, and waits for a slot
@@ -41,7 +40,6 @@ class Event(IntEnum):
     """What happens to an exchange."""
 
     GOT_SLOT = auto()
-    SLOT_DOES_NOT_FIT = auto()  # a caller with 0.11.0 names its operation only in the head
     WRITE_ARRIVED = auto()
     KEY_STAYS_LOCKED = auto()  # for longer than the write may keep its slot
     GOT_LOCK = auto()
@@ -72,8 +70,8 @@ class Action(IntEnum):
 
 
 _LOCKING: Final = (Phase.LOCKING, Phase.PARKED)
-_NOT_STARTED: Final = (Phase.QUEUED, Phase.PREPARING, Phase.CHANGING_SLOT, *_LOCKING, Phase.NEEDS_SLOT)
-_WITH_SLOT: Final = (Phase.PREPARING, Phase.CHANGING_SLOT, Phase.LOCKING, Phase.RUNNING, Phase.SENDING)
+_NOT_STARTED: Final = (Phase.QUEUED, Phase.PREPARING, *_LOCKING, Phase.NEEDS_SLOT)
+_WITH_SLOT: Final = (Phase.PREPARING, Phase.LOCKING, Phase.RUNNING, Phase.SENDING)
 _WITHOUT_SLOT: Final = (Phase.QUEUED, Phase.PARKED, Phase.NEEDS_SLOT)
 _SAME: Final = None
 
@@ -81,9 +79,6 @@ _SAME: Final = None
 _ROWS: Final[tuple[tuple[tuple[Phase, ...], Event, Phase | None, Action], ...]] = (
     # in these phases        this event                   leads to             and does
     ((Phase.QUEUED,),        Event.GOT_SLOT,              Phase.PREPARING,     Action.NOTHING),
-    ((Phase.PREPARING,),     Event.SLOT_DOES_NOT_FIT,     Phase.CHANGING_SLOT, Action.NOTHING),
-    ((Phase.CHANGING_SLOT,), Event.TICK,                  _SAME,               Action.SEND_BEAT),
-    ((Phase.CHANGING_SLOT,), Event.GOT_SLOT,              Phase.PREPARING,     Action.FREE_SLOT),
     ((Phase.PREPARING,),     Event.WRITE_ARRIVED,         Phase.LOCKING,       Action.NOTHING),
     ((Phase.LOCKING,),       Event.GOT_LOCK,              Phase.PREPARING,     Action.NOTHING),
     ((Phase.LOCKING,),       Event.KEY_STAYS_LOCKED,      Phase.PARKED,        Action.FREE_SLOT),     # rules 1 and 5

@@ -125,6 +125,13 @@ class Hello(NamedTuple):
             return None
 
 
+class CallerTooOld(Exception):
+    """A head lacks the fields of revision 1. Its caller names no operation in its claims, and repeats reads that have saved."""
+
+    def __init__(self, *, is_write: bool) -> None:
+        self.is_write = is_write
+
+
 class Ancestor(NamedTuple):
     """A running handler that waits for a request."""
 
@@ -174,11 +181,13 @@ class Head(NamedTuple):
 
     @classmethod
     def decode(cls, payload: memoryview) -> Head:
-        """Read the payload of HEAD. Fields that this version does not know are ignored."""
+        """Read the payload of HEAD, or raise `CallerTooOld`. Fields that this version does not know are ignored."""
         fields = json.loads(str(payload, "ascii"))
+        if "asks_to_save" not in fields:
+            raise CallerTooOld(is_write=fields["type"] == "write")
         fields["key"] = None if fields["key"] is None else _decode_key(fields["key"])
         fields["fences"] = [(_decode_key(key), znode) for key, znode in fields["fences"]]
-        fields["ancestors"] = [Ancestor(*ancestor) for ancestor in fields.get("ancestors", ())]
+        fields["ancestors"] = [Ancestor(*ancestor) for ancestor in fields["ancestors"]]
         return cls(**{name: fields[name] for name in cls._fields if name in fields})
 
 
@@ -186,7 +195,7 @@ class Failure(NamedTuple):
     """An exception of a handler, as text. `type_names` has the name of its class, and then those of the base classes.
 
     With `is_refusal`, the request's value did not fit, and the handler was not called. `in_a_row` counts the failures of the
-    operation on this worker since its last success, for all callers. A worker of 0.11.0 does not count them.
+    operation on this worker since its last success, for all callers.
     """
 
     type_names: list[str]

@@ -22,6 +22,7 @@ from synod.framework.distributed_system.workers.common import (
     SILENT_S,
     STEPS,
     Action,
+    CallerTooOld,
     Channel,
     Closed,
     Event,
@@ -37,6 +38,7 @@ from synod.framework.distributed_system.workers.common import (
 )
 from synod.framework.key_locks import TRY_S, Key
 from synod.runtime.background import reported
+from synod.runtime.version import OLDEST_SUPPORTED
 
 from ._runner import Ending
 from ._shared import Decline, Shared
@@ -45,9 +47,6 @@ _log = logging.getLogger("synod.service")
 
 _NO_THREAD_S: Final = 1.0
 """How long a worker declines all claims after it could not start a thread."""
-
-_WRONG_WORKER_S: Final = 0.025
-"""Slows down a caller with 0.11.0 that tries this worker again and again, while those that have its operation are full."""
 
 
 class Exchange:
@@ -200,12 +199,11 @@ class Exchange:
         frame = await channel.read(SILENT_S)
         if frame.kind is Kind.UNUSED:
             return None
-        head = Head.decode(frame.payload)
+        try:
+            head = Head.decode(frame.payload)
+        except CallerTooOld as old:
+            return await self._refuse_old_caller(is_write=old.is_write)
         operation = None if None in worker.runners else head.path
-        if operation not in worker.runners:
-            return await self._refuse_operation(head)
-        if (slots := worker.own_slots.get(operation, worker.slots)) is not self._claimed_slots:
-            await self._change_slot(slots)
         run = self._run = Invocation(
             head,
             worker.locks,
@@ -237,30 +235,18 @@ class Exchange:
             raise Decline("does not know this caller as a writer of the namespace")
         self._channel.payload_bytes_max = PAYLOAD_BYTES_MAX
 
-    async def _refuse_operation(self, head: Head) -> Ending:
-        """Decline a request whose operation only other workers have, or else fail it. Only 0.11.0 sends such a request."""
-        registry = self._worker.registry
-        if any(entry.slots_for(head.path) for entry in registry.entries.values()):
-            await asyncio.sleep(_WRONG_WORKER_S)  # with the slot, which limits the rate of such requests
-            # Then without it. Otherwise two workers stay full of each other's requests, which keep returning to them.
-            self.on(Event.ENDED)
-            await asyncio.sleep(_WRONG_WORKER_S)
-            raise Decline(f"lacks the operation {head.path!r:.200}")
-        if head.is_write:
+    async def _refuse_old_caller(self, *, is_write: bool) -> Ending:
+        """Fail the request. After DECLINED, its caller would try again forever, and it accepts FAILED only after the value."""
+        if is_write:
             self._channel.send(Kind.READY)
         await self._channel.read(SILENT_S)  # the value
-        message = f"the request was not applied, because {registry.lacks(head.path)}"
+        message = (
+            "the request was not applied, because its caller runs a version of synod that is too old for this worker. "
+            f"Upgrade the caller to {OLDEST_SUPPORTED} first"
+        )
         return Ending(
             Kind.FAILED, [Failure([base.__name__ for base in UserError.__mro__[:-1]], message, message).encode()]
         )
-
-    async def _change_slot(self, slots: Slots) -> None:
-        """Exchange the slot of a claim that has named no operation for a slot of the request's operation."""
-        self.on(Event.SLOT_DOES_NOT_FIT)
-        await slots.take()
-        self.on(Event.GOT_SLOT)
-        self._slots = slots
-        self._worker.require_serving(self._loop.time(), is_nested=self.is_nested)
 
     async def _lock(self, run: Invocation) -> str | None:
         """Acquire the key's lock, and have a slot afterward. If that fails, return the reason for LOCKED."""

@@ -25,7 +25,7 @@ class Shared:
         label: what the program calls the worker.
         secret: of its port.
         runners: by the names of the operations. A single function has the key None.
-        slots: of the whole worker. Beside `own_slots`, they only admit the claims that name no operation.
+        slots: of the whole worker. Beside `own_slots`, they only admit callers that are too old, to refuse them.
         own_slots: of each operation; empty if all requests share `slots`.
         lock_timeout_s: of its system.
         on_start: is called with the head of each request whose handler starts.
