@@ -10,10 +10,13 @@ from synod.admin.findings import diagnose
 A, B = "192.0.2.1:7200", "192.0.2.2:7200"
 
 
+def namespaces_with(workers: list[dict[str, Any]], chroot: str = "") -> list[dict[str, Any]]:
+    return [{"name": "system:pics", "chroot": chroot, "workers": workers, "unserved_callers": []}]
+
+
 def pics(*addresses: str, health: str = "serving", chroot: str = "") -> list[dict[str, Any]]:
-    reports = [{"caller": "web1/7", "reason": "is silent"}]
-    workers = [{"label": "a", "address": address, "health": health, "reports": reports} for address in addresses]
-    return [{"name": "system:pics", "chroot": chroot, "workers": workers}]
+    fields = {"label": "a", "health": health, "reports": [{"caller": "web1/7", "reason": "is silent"}], "failing": []}
+    return namespaces_with([fields | {"address": address} for address in addresses], chroot)
 
 
 def test_a_report_of_a_caller_comes_with_its_cure() -> None:
@@ -74,5 +77,5 @@ def worker(operations: str, failing: str = "", health: str = "serving") -> dict[
     ],
 )
 def test_a_failing_worker_is_critical_if_no_other_can_take_its_requests(workers: list[Any], level: str) -> None:
-    seen = Cell().observed(namespaces=[{"name": "system:pics", "chroot": "", "workers": workers}])
+    seen = Cell().observed(namespaces=namespaces_with(workers))
     assert found(seen) == [f"{level} service-worker-failing:system:pics"]

@@ -132,7 +132,7 @@ async def test_members_that_share_an_identifier_enter_together(local_hosts, clie
 
 
 async def test_a_member_confirms_its_znode_for_a_later_one_without_a_checksum(local_hosts, client, root):
-    """A member of release 0.11 with the same identifier waits for that confirmation."""
+    """That member may have the same identifier, and would then wait for the confirmation forever."""
     cell = await client(local_hosts)
     entering = asyncio.create_task(DoubleBarrier(cell, root, 2, identifier="worker").enter())
     await wait_for_children(cell, root, 1)

@@ -39,7 +39,7 @@ async def test_a_waiter_with_a_smaller_limit_is_not_overtaken(local_hosts, clien
 
 
 async def test_a_contender_that_states_no_limit_takes_one_slot(local_hosts, client, root):
-    """Those of release 0.11 share the queue during a rolling upgrade."""
+    """Its name must not let the others exceed their limit."""
     cell = await client(local_hosts)
     await cell.create(f"{root}/app.host.1.1-0123456789abcdef__lease__", ephemeral=True, sequential=True, makepath=True)
     first, second = Semaphore(cell, root, 2), Semaphore(cell, root, 2)

@@ -61,7 +61,7 @@ BROKEN = counted("ingest", 60, {ERROR: 10}, failures_in_a_row=10, causes=["OSErr
 OPERATIONS = {
     "instances/a@1": DOCS_ENTRY.encode(),
     "instances/b@2": DOCS_ENTRY.encode(),
-    "instances/old@3": b'{"address":"127.0.0.1:7202","concurrency":8,"handler":"dispatch","synod":"0.11.0","weight":8}',
+    "instances/old@3": b'{"address":"127.0.0.1:7202","concurrency":8,"handler":"dispatch","synod":"0.12.0","weight":8}',
     "loads/a@1": WorkerLoad(1, 126, 0, [counted("ingest", 60, {OK: 30}), SEARCH]).encode(),
     "loads/b@2": WorkerLoad(0, 106, 10, [BROKEN, SEARCH]).encode(),
     "loads/old@3": b'{"running":2,"handled":7,"failed":7}',
@@ -107,7 +107,7 @@ async def test_the_operations_of_all_workers_are_added_up(tmp_path):
         )
         assert a == "system:docs a 127.0.0.1:7201 ingest, search 1.4.0 1/9 126 0 serving"
         assert b.endswith("serving, failing in ingest")
-        assert old == "system:docs old 127.0.0.1:7202 dispatch 0.11.0 2/8 7 7 serving"
+        assert old == "system:docs old 127.0.0.1:7202 dispatch 0.12.0 2/8 7 7 serving"
         assert search == "system:docs search 2 20 0 18 25 200 0 8"
         assert ingest == "system:docs ingest 2 4 1 42500 59650 40 10 0"
         [namespace] = json.loads(await services(running.hosts, "--json"))["namespaces"]

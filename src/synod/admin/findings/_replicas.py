@@ -166,7 +166,7 @@ def low_memory(cell: CellView) -> Iterator[Finding]:
         memory = status["memory"]
         if not memory:
             continue
-        growth_bytes = memory.get("catch_up_bytes", 0)
+        growth_bytes = memory["catch_up_bytes"]
         if Memory(memory["used_bytes"], memory["limit_bytes"]).after(growth_bytes).is_low:
             used_mib, limit_mib = memory["used_bytes"] >> 20, memory["limit_bytes"] >> 20
             details: list[Sentence] = [["Its container or systemd unit uses {0} of {1} MiB.", used_mib, limit_mib]]

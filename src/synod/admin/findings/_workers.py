@@ -35,9 +35,9 @@ def worker_findings(cell: CellView, seen: Observations) -> Iterator[Finding]:
     has_several_machines = len({one.host for one in cell.members if one.host and not is_loopback(one.host)}) > 1
     for namespace in seen.namespaces:
         name, workers = namespace["name"], namespace["workers"]
-        if namespace.get("unserved_callers"):  # a replica of 0.11.0 does not list this, nor `failing`
+        if namespace["unserved_callers"]:
             yield located(_missing(namespace), namespace)
-        if failing := [worker for worker in workers if worker.get("failing")]:
+        if failing := [worker for worker in workers if worker["failing"]]:
             yield located(_failing(name, failing, is_outage=_has_failed_operation(workers)), namespace)
         if reported := [worker for worker in workers if worker["health"] == "unreachable"]:
             yield located(_unreachable(name, reported), namespace)

@@ -11,7 +11,7 @@ Any holder may leave first, so the first `limit` waiters watch the whole directo
 `limit` contenders just before it exist, and watches only those. So a release wakes a bounded number of waiters. With a large
 limit, setting that many watches would cost more than it saves, and all waiters watch the directory.
 
-A contender of 0.11.0 states no limit. A holder of kazoo's semaphore has no place in the queue, so it counts
+A contender whose name states no limit only takes a slot. A holder of kazoo's semaphore has no place in the queue, so it counts
 as an earlier contender, whose limit is the data of the directory.
 """
 

@@ -19,7 +19,7 @@ class SettingsEntry(NamedTuple):
     Attributes:
         name: of the process.
         fields: the names of the fields of its class.
-        shape: of the class. 0.11.0 refuses dotted names while an entry lacks it.
+        shape: of the class.
         version: of the settings that it uses.
         refused: why it does not use the latest version.
         environment: None in the empty entry that stands for an unreadable one.
@@ -67,8 +67,8 @@ class StoredFields(NamedTuple):
     """A settings class, for the times when no instance runs. Without a shape, the znode belongs to the user.
 
     Attributes:
-        plain: the fields that any class has ever read from the cell, or None if they are unknown. An instance of
-            0.11.0 stores only its own class, and so drops this list.
+        plain: the fields that any class has ever read from the cell, or None if they are unknown. Releases up to
+            0.11.0 have stored no such list.
     """
 
     shape: object = None

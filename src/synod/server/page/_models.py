@@ -21,7 +21,7 @@ async def model_misfits(view: AuthorizedView, time_slice: TimeSlice, chroots: It
         if view.value(path) is None:
             view.denied.update({path} & view.tree.nodes.keys())
         schemas = view.record(path, Schemas.decode) or Schemas()
-        # Only a running instance of this version would notice a repair. The names of earlier ones have no such prefix.
+        # Only a running instance would notice a repair. The other znodes in `clients` have no such prefix.
         is_followed = any(name.startswith((b"tables-", b"keys-")) for name in view.names(root + b"/clients"))
         is_recent = view.wall_ms - schemas.refused_ms < REFUSAL_SHOWN_MS
         parent, _, name = root.rpartition(b"/")

@@ -162,8 +162,8 @@ def page_routes(authorize: Authorize, shared: DashboardState) -> list[Route]:
                 {"error": "the znode does not exist, or you do not have permission to read it"}, 404, HEADERS
             )
         headers = {**HEADERS, "ETag": encoded.tag, "X-Time": str(view.wall_ms)}
-        # Always sent: the commands of 0.11.0 refuse to show a chroot without this header.
-        headers["X-Chroot"] = "missing" if view.is_chroot_missing else "understood"
+        if view.is_chroot_missing:
+            headers["X-Chroot"] = "missing"
         headers["X-Readable"] = json.dumps(view.status["readable"])
         if request.headers.get("if-none-match") == encoded.tag:
             return Response(status_code=304, headers=headers)

@@ -190,9 +190,9 @@ def _workers_text(namespaces: list[dict[str, Any]], now_ms: int) -> str:
                 printable(f"{report['caller']} reports that {worker['label']} {report['reason']}")
                 for report in worker["reports"]
             ]
-        if namespace.get("unserved_callers"):  # a replica of 0.11.0 lists only the workers
+        if namespace["unserved_callers"]:
             unserved.append(_unserved_note(title, namespace))
-        operations += [_operation_row(title, operation) for operation in namespace.get("operations", ())]
+        operations += [_operation_row(title, operation) for operation in namespace["operations"]]
         if not namespace["workers"]:
             state = "no worker is running" if namespace["is_down"] else "no worker is visible to you"
             rows.append({"namespace": title, "state": state})
@@ -230,15 +230,15 @@ def _worker_row(namespace: str, worker: dict[str, Any], now_ms: int) -> dict[str
     state = worker["health"]
     if state == "unreachable":
         state = f"unreachable from {counted(worker['unreachable_from'], 'caller')}"
-    if failing := [failure["operation"] for failure in worker.get("failing", ())]:
+    if failing := [failure["operation"] for failure in worker["failing"]]:
         state += f", failing in {_first_operations(failing)}"
     return {
         "namespace": namespace,
         "worker": worker["label"],
         "address": worker["address"],
         "handler": worker["handler"],
-        "operations": _first_operations([operation["name"] for operation in worker.get("operations", ())]),
-        "version": worker.get("version", ""),
+        "operations": _first_operations([operation["name"] for operation in worker["operations"]]),
+        "version": worker["version"],
         "synod": worker["synod"],
         "age": _age(now_ms - worker["started_ms"]) if worker["started_ms"] else "",
         "running": f"{load['running']}/{worker['concurrency']}",

@@ -207,8 +207,7 @@ class Instance(uvicorn.Server):
             if self._handover is not None:
                 self._loop.add_reader(self._handover, self._take_over, self._handover)
             run_s = max(service.longest_run_s or 0 for service in services)
-            # The supervisor of 0.11.0 passes no connections without `takes_connections`.
-            supervisor.tell_result("ready", drain_s=drain_s, run_s=run_s, takes_connections=self._handover is not None)
+            supervisor.tell_result("ready", drain_s=drain_s, run_s=run_s)
 
     async def on_tick(self, counter: int) -> bool:
         """Accept no connections while the instance is drained and others serve its port. uvicorn calls this every 0.1 s."""

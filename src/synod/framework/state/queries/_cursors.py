@@ -16,8 +16,7 @@ A cursor spells each value in one of two ways:
     plain         as the indexes of 0.11.0 have it: an integer of 64 bits, the nearest float, or a text of limited length
     wrapped       as the exact value, in a list with one item
 
-The plain spelling is used whenever it loses nothing, because 0.11.0 knows no other. Instances of both versions can therefore continue
-each other's pages during an upgrade.
+The plain spelling is shorter, and is used whenever it loses nothing. The cursors that users still hold from 0.11.0 have no other.
 
 A cursor comes back in a request, so it may contain anything. `position_of` checks each value before a database gets it.
 """
@@ -94,7 +93,7 @@ def _read_plain(kind: str, plain: Any) -> object:  # noqa: ANN401 -- from a requ
         return None
     if kind == "text" and is_long(plain):  # its end was replaced with a hash, so its place in the order is unknown
         return None
-    if kind == plain_kind:  # both versions compare the same value
+    if kind == plain_kind:  # the plain value is exact
         return plain
     if plain == NONE[plain_kind]:  # the field is None
         return NONE[kind]
