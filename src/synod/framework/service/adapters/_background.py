@@ -11,8 +11,8 @@ behind middleware, a view with `BackgroundTasks` runs in an asyncio task of its 
 # ruff: noqa: ANN401 -- classes and objects of the frameworks
 
 import asyncio
-import sys
-from collections.abc import Callable, Coroutine
+import importlib
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack
 from contextvars import Context, copy_context
 from functools import partial
@@ -21,6 +21,7 @@ from typing import Any
 from synod.framework.http.asgi import Scope
 from synod.framework.runs import current_gate
 from synod.framework.service.saving import SavingResponse, current_response
+from synod.runtime.libraries import part_of
 
 from ._watch import Watch, current_watch
 
@@ -55,7 +56,7 @@ def gate_task(call: Any) -> Any:
 async def _run_if_saved(
     response: SavingResponse, context: Context, task: Callable[[], Coroutine[Any, Any, None]]
 ) -> None:
-    if response.is_begun and not response.is_withdrawn:
+    if response.is_final:
         await asyncio.create_task(task(), context=context)
 
 
@@ -63,13 +64,25 @@ def may_pause(scope: Scope, response: SavingResponse) -> bool:
     """Return whether a request is for a view of FastAPI that has background tasks, and has passed through middleware."""
     app = scope.get("app")
     has_middleware = getattr(app, "user_middleware", None) or app is not response.app
-    return bool(has_middleware) and _takes_tasks(getattr(scope.get("route"), "dependant", None))
+    if not has_middleware or not hasattr(route := scope.get("route"), "dependant"):
+        return False
+    included = scope.get("fastapi", {}).get("effective_route_context")  # it has the dependencies of `include_router`
+    solved: Any = included if getattr(included, "original_route", None) is route else route
+    return _takes_tasks(solved.dependant, getattr(solved.dependency_overrides_provider, "dependency_overrides", {}))
 
 
-def _takes_tasks(dependant: Any) -> bool:
-    if getattr(dependant, "background_tasks_param_name", None):
+def _takes_tasks(dependant: Any, overrides: Mapping[object, object]) -> bool:
+    """Return whether a view or a dependency has a parameter for `BackgroundTasks`, or depends on one that has."""
+    if dependant.background_tasks_param_name:
         return True
-    return any(map(_takes_tasks, getattr(dependant, "dependencies", ())))
+    for dependency in dependant.dependencies:
+        solved = dependency
+        if overrides and dependency.call in overrides:
+            describe = part_of("fastapi.dependencies.utils:get_dependant")
+            solved = describe(path=dependency.path, call=overrides[dependency.call])
+        if _takes_tasks(solved, overrides):
+            return True
+    return False
 
 
 async def run_pausable(view: Any, watch: Watch, response: SavingResponse) -> None:
@@ -99,7 +112,7 @@ async def run_pausable(view: Any, watch: Watch, response: SavingResponse) -> Non
         await asyncio.wait([task, paused], return_when=asyncio.FIRST_COMPLETED)
     except asyncio.CancelledError:
         task.cancel()
-        with sys.modules["anyio"].CancelScope(shield=True):
+        with importlib.import_module("anyio").CancelScope(shield=True):
             await asyncio.wait([task])
         raise
     if not paused.done():
@@ -112,7 +125,7 @@ def gate_callback(callback: Callable[[], object]) -> Callable[[], object]:
         return callback
 
     async def later(variables: Context) -> None:
-        if response.is_begun and not response.is_withdrawn:
+        if response.is_final:
             await asyncio.to_thread(variables.run, callback)
 
     def gated() -> None:

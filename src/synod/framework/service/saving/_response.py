@@ -87,6 +87,7 @@ class SavingResponse:
         "_fingerprint",
         "_held",
         "_is_overruled",
+        "_is_overtaken",
         "_is_sized",
         "_send",
         "_silent_views",
@@ -139,6 +140,7 @@ class SavingResponse:
         self.has_ended = False
         """Whether the last part of the response has arrived and is saved, or the response is aborted."""
         self._is_overruled = False
+        self._is_overtaken = False  # whether middleware has responded while the view was running
         self.is_call = calls is not None and run is not None and run.is_call
         self.is_transaction_result = False
         self.is_begun = False
@@ -189,7 +191,13 @@ class SavingResponse:
     def is_withdrawn(self) -> bool:
         """Whether the view's response does not stand, so that its background tasks must not run."""
         is_restarted = self.attempt is not None and self.attempt.progress.restart_reason is not None
-        return self.is_aborted or self._is_overruled or is_restarted
+        is_too_late = self._is_overtaken and self.has_changes
+        return self.is_aborted or self._is_overruled or is_restarted or is_too_late
+
+    @property
+    def is_final(self) -> bool:
+        """Whether a response has been accepted, and stands. In a pipeline, it has ended before it begins."""
+        return (self.is_begun or self.has_ended) and not self.is_withdrawn
 
     async def run_postponed(self) -> None:
         """Run the tasks that have waited for the application to return."""
@@ -267,6 +275,7 @@ class SavingResponse:
         attempt, status = self.attempt, self.status
         for route in [*self._silent_views.values()]:
             self.view_failure = self.view_failure or ViewFailure.overtaken(route)
+            self._is_overtaken = True
         if status < 400 and self.view_failure is None:
             if attempt is not None:
                 await attempt.seal()
@@ -416,7 +425,7 @@ class SavingResponse:
         """Roll back for an error response of the application, and then save what outlives it, such as Django's session."""
         transaction = None if self.attempt is None else self.attempt.transaction
         steps = [] if transaction is None else transaction.after_error_response
-        self._is_overruled = 0 < self.view_status < 400 and self.has_changes
+        self._is_overruled = (0 < self.view_status < 400 or self._is_overtaken) and self.has_changes
         await self._roll_back()
         try:
             for step in steps:
