@@ -9,7 +9,7 @@ import random
 import weakref
 from contextvars import Context
 from dataclasses import dataclass
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 from typing import NamedTuple
 
 import fastapi
@@ -43,6 +43,8 @@ WRAPPERS = [
     (lambda inner: [inner], lambda outer: outer[0]),
     (lambda inner: (inner,), lambda outer: outer[0]),
     (lambda inner: {"inner": inner}, lambda outer: outer["inner"]),
+    (lambda inner: frozendict(inner=inner), lambda outer: outer["inner"]),
+    (lambda inner: MappingProxyType({"inner": inner}), lambda outer: outer["inner"]),
     (lambda inner: {"inner": inner}.values(), lambda outer: next(iter(outer))),
     *(
         (lambda inner, kind=kind: kind(inner=inner), lambda outer: outer.inner)

@@ -14,6 +14,7 @@ from typing import Any
 from ._bytes import BYTES_TYPES
 from ._dump import PLAIN, DumpedModel, Mismatch, are_plain, attribute_names, is_lazy_text, is_model
 from ._fields import class_fields
+from ._read_only import READ_ONLY_MAPPINGS
 
 type Problem = tuple[object, str, str]
 """A class or a function, its field or argument, and what is wrong with it."""
@@ -35,7 +36,9 @@ def differences(
     ):
         return
     inner = functools.partial(differences, allows_relatives=allows_relatives)
-    if not isinstance(received, kind) or (type(received) is not kind and not is_model(kind)):
+    if kind in READ_ONLY_MAPPINGS and type(received) is dict:  # equal, as in a field of the type `Mapping`
+        yield from inner(dict(sent), received, owner, name)
+    elif not isinstance(received, kind) or (type(received) is not kind and not is_model(kind)):
         change = f"comes back as {type(received).__name__} instead of {kind.__name__}"
         advice = "Annotate its exact type, and give the members of a union different values"
         if _changes_meaning(sent, received, owner, name):

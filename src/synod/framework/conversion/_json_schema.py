@@ -68,14 +68,40 @@ _SIMPLE: Final[dict[object, dict[str, Any]]] = {
     str: {"type": "string"},
     list: {"type": "array"},
     dict: {"type": "object"},
+    frozendict: {"type": "object"},
     Decimal: {"type": "string", "format": "decimal"},
     UUID: {"type": "string", "format": "uuid"},
     dt.datetime: {"type": "string", "format": "date-time"},
     dt.date: {"type": "string", "format": "date"},
     dt.timedelta: {"type": "number", "format": "duration"},
 }
-_CONSTANT_FACTORIES: Final = (list, dict, set, frozenset, tuple, deque, Counter, OrderedDict, str, int, float, Decimal)
-_CONTAINERS: Final = ("list", "dict", "set", "frozenset", "tuple", "model", "dataclass", "typed-dict", "definition-ref")
+_CONSTANT_FACTORIES: Final = (
+    list,
+    dict,
+    frozendict,
+    set,
+    frozenset,
+    tuple,
+    deque,
+    Counter,
+    OrderedDict,
+    str,
+    int,
+    float,
+    Decimal,
+)
+_CONTAINERS: Final = (
+    "list",
+    "dict",
+    "frozendict",
+    "set",
+    "frozenset",
+    "tuple",
+    "model",
+    "dataclass",
+    "typed-dict",
+    "definition-ref",
+)
 
 
 def json_schema(model: type) -> dict[str, Any]:
@@ -178,6 +204,8 @@ def _generator() -> Any:
         def dict_schema(self, schema: Any) -> Any:
             has_integers = schema.get("keys_schema", {}).get("type") == "int"
             return super().dict_schema(schema) | ({"x-keys": "integer"} if has_integers else {})
+
+        frozendict_schema = dict_schema
 
         def decimal_schema(self, schema: Any) -> Any:
             limits = {word: Decimal(str(schema[key])) for key, word in CONSTRAINTS.items() if key in schema}

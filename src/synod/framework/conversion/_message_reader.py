@@ -22,7 +22,7 @@ from synod.runtime.annotations import aliased_types, signature_of
 from ._constraints import is_constraint
 from ._dump import PLAIN, Mismatch, Place, UnsupportedType, are_plain, dump, has_bytes, is_model
 from ._fields import class_fields
-from ._load import COLLECTIONS, SCALARS, annotations_of_parts, closeness, load_as, validators
+from ._load import COLLECTIONS, MAPPINGS, SCALARS, annotations_of_parts, closeness, load_as, validators
 from ._message_check import ArrivalCheck
 from ._message_shape import PLAIN_KINDS, Shape, entry_shapes, item_shapes
 
@@ -30,7 +30,6 @@ type Read = abc.Callable[[Any, Shape, Place], Any]
 """Takes a form with JSON's exact types, its shape and its place. Returns the value, or raises `Mismatch`."""
 
 _QUALIFIERS: Final = (typing.Required, typing.NotRequired, typing.ReadOnly, typing.Final)
-_MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
 
 _OWN_PARSERS: Final = frozenset({"function-before", "function-wrap", "function-plain", "json"})
 """The types of pydantic's schemas that decide for themselves which input they take."""
@@ -73,8 +72,8 @@ class Reader:
             return _scalar(types.NoneType if kind is None else kind)
         if origin in COLLECTIONS:
             return self._collection(origin, inner, where)
-        if origin in _MAPPINGS:
-            return self._dict(inner, where)
+        if origin in MAPPINGS:
+            return self._dict(origin, inner, where)
         is_named = (
             aliased_types(origin) or typing.is_typeddict(origin) or (isinstance(origin, type) and is_model(origin))
         )
@@ -155,9 +154,9 @@ class Reader:
 
         return read
 
-    def _dict(self, inner: tuple[Any, ...], where: Place) -> Read:
+    def _dict(self, origin: Any, inner: tuple[Any, ...], where: Place) -> Read:
         if len(inner) not in (0, 2):
-            raise _unsupported(types.GenericAlias(dict, inner), where)
+            raise _unsupported(types.GenericAlias(origin, inner), where)
         read_key, read_item = (self._plan(kind, where) for kind in inner or (Any, Any))
 
         def read(form: Any, shape: Shape, place: Place) -> Any:
@@ -167,7 +166,7 @@ class Reader:
             for (text, item), key_shape in zip(form.items(), item_shapes(shape and shape.get("keys")), strict=False):
                 key = _read_key(read_key, text, key_shape, (*place, text))
                 entries[key] = read_item(item, shapes.get(text), (*place, text))
-            return entries
+            return MAPPINGS[origin](entries)
 
         return read
 
@@ -250,7 +249,7 @@ class Reader:
         except UnsupportedType:  # the annotation may teach pydantic that type
             return self._by_pydantic(kind, where)
         origin = typing.get_origin(inner)
-        is_container = origin in COLLECTIONS or origin in _MAPPINGS  # the validators of its items must not run twice
+        is_container = origin in COLLECTIONS or origin in MAPPINGS  # the validators of its items must not run twice
         validate = _adapter(Annotated[origin, *metadata] if is_container else kind, where).validate_python
 
         def read(form: Any, shape: Shape, place: Place) -> Any:

@@ -26,6 +26,7 @@ from urllib.parse import quote_from_bytes, unquote
 from synod.base import BadArguments, SynodError, UserError
 from synod.framework._limits import ATTEMPTS_MAX
 from synod.framework.balance import LoadReport, Outcome
+from synod.framework.conversion import unwrap_proxy
 from synod.framework.http.asgi import APPLIED_HEADER, LOAD_HEADER, TOKEN_HEADER
 from synod.framework.http.transport import (
     ABANDONED,
@@ -402,7 +403,7 @@ def _body_of(request: Any, headers: Any) -> bytes | None:  # noqa: ANN401 - any 
     if isinstance(body, bytearray | memoryview):
         return bytes(body)
     try:
-        encoded = json.dumps(body).encode()
+        encoded = json.dumps(body, default=unwrap_proxy).encode()
     except (TypeError, ValueError, RecursionError) as failure:
         raise BadArguments(
             f"the body for a URL must be bytes or a value that JSON can represent: {failure}"

@@ -88,7 +88,8 @@ class TransactionFunction[**P, R_co](Protocol):
 
         Each attempt gets copies of the dicts, lists and sets among its arguments, and the last attempt's changes are merged into
         yours. Before a restart, its assignments to records and other models are undone. That applies to the first 10,000 such
-        objects in the arguments. Objects of other classes, such as a queue, are not looked into.
+        objects in the arguments. Tuples and read-only mappings, such as a `frozendict`, are looked into. In another mapping, such
+        as a `ChainMap`, only records are found. Objects of other classes, such as a queue, are not looked into.
 
         Other code may use an argument during the call, and synod cannot always tell who has changed it:
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from synod.formats.settings import paths
-from synod.framework.conversion import ClassField, alternatives, class_fields
+from synod.framework.conversion import JSON_OBJECTS, ClassField, alternatives, class_fields
 
 from ._errors import Invalid
 
@@ -88,9 +88,9 @@ def restore(made: object, given: Mapping[str, Any], firsts: Mapping[paths.Parts,
 
 def _generated(made: object, given: object, outer: paths.Parts) -> Iterator[tuple[paths.Parts, object, ClassField]]:
     """Yield the path, the owner and the field of each value that a `default_factory` has produced."""
-    if isinstance(made, list | tuple | dict) and isinstance(given, list | dict) and len(made) == len(given):
+    if isinstance(made, (list, tuple, *JSON_OBJECTS)) and isinstance(given, list | dict) and len(made) == len(given):
         inputs = given.items() if isinstance(given, dict) else enumerate(given)
-        for value, (place, one) in zip(made.values() if isinstance(made, dict) else made, inputs, strict=True):
+        for value, (place, one) in zip(made.values() if isinstance(made, JSON_OBJECTS) else made, inputs, strict=True):
             if isinstance(one, list | dict):
                 yield from _generated(value, one, (*outer, str(place)))
     if not isinstance(given, Mapping):

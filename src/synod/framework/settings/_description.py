@@ -92,7 +92,7 @@ def _default(member: ClassField, declared: Any, group: object) -> object:  # noq
         return _Unknown.HIDDEN
     if has_factory and factory is member.annotation and class_fields(factory) and group is _Unknown.REQUIRED:
         return _Unknown.REQUIRED  # as for a group without a default, the defaults of its own fields apply
-    if group is _Unknown.COMPUTED or (has_factory and factory not in (list, dict, set, tuple)):
+    if group is _Unknown.COMPUTED or (has_factory and factory not in (list, dict, frozendict, set, tuple)):
         return _Unknown.COMPUTED
     if group is not _Unknown.REQUIRED:
         return getattr(group, member.name, _Unknown.COMPUTED)

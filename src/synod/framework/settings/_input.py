@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from synod.base import shortened
 from synod.formats.settings import paths
+from synod.framework.conversion import JSON_OBJECTS
 
 from ._errors import Invalid
 from ._shape import ANY, Shape, child, items, kinds
@@ -155,7 +156,7 @@ class InputReader:
             return self._scalar(value, shape, name)
         if isinstance(value, list | tuple):
             return [self.value(one, items(shape) or ANY, f"{name}.{index}") for index, one in enumerate(value)]
-        if not isinstance(value, dict):
+        if not isinstance(value, JSON_OBJECTS):
             return value
         found = {}
         for given, one in value.items():

@@ -12,6 +12,7 @@ import enum
 import functools
 import json
 import uuid
+from types import MappingProxyType
 from typing import Any, Final
 
 from synod.base import UserError
@@ -127,7 +128,7 @@ def _plain(value: Any) -> Any:
             return _plain(value.value)
         case str() | int() | float() | None:
             return value
-        case dict():
+        case dict() | frozendict() | MappingProxyType():
             return {key if isinstance(key, tuple) else _plain(key): _plain(item) for key, item in value.items()}
         case list() | tuple():
             return [_plain(item) for item in value]

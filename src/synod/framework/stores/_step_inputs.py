@@ -19,6 +19,8 @@ from types import FrameType, MemberDescriptorType, ModuleType
 from typing import Any, Final
 from uuid import UUID
 
+from synod.framework.conversion import JSON_OBJECTS
+
 from ._step_code import BlockCode
 
 _DEPTH_MAX: Final = 4
@@ -54,9 +56,9 @@ def _data_of(value: Any, attributes: frozenset[str], depth: int) -> object:  # n
         return None
     if issubclass(kind, set | frozenset):
         return sorted(ascii(_data_of(item, attributes, depth - 1)) for item in value)
-    if issubclass(kind, dict | list | tuple | deque) or (kind.__name__ in _ROWS and hasattr(kind, "__len__")):
+    if issubclass(kind, (*JSON_OBJECTS, list, tuple, deque)) or (kind.__name__ in _ROWS and hasattr(kind, "__len__")):
         items = value.values() if hasattr(kind, "values") else value
-        keys = [*itertools.islice(value, _ITEMS_MAX)] if issubclass(kind, dict) else []
+        keys = [*itertools.islice(value, _ITEMS_MAX)] if issubclass(kind, JSON_OBJECTS) else []
         parts = [*keys, *itertools.islice(items, _ITEMS_MAX)]
         return [len(value), *(_data_of(part, attributes, depth - 1) for part in parts)]
     if (key := _primary_key(value)) is not None:

@@ -10,7 +10,7 @@ one result. So each collects many keys, and begins at a random place among them.
 
 import inspect
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NoReturn
 
 from synod.base import UserError
@@ -207,13 +207,13 @@ class Migration:
         except Exception as error:
             error.add_note(f"The migration has stopped at the record {key}.")
             raise
-        if result is None or result is data or not (isinstance(result, dict) or is_model(type(result))):
+        if result is None or result is data or not (isinstance(result, Mapping) or is_model(type(result))):
             if not data:
                 record.delete()
                 return 0
             result = data
         try:
-            form = dump(dict(result) if isinstance(result, dict) else result)
+            form = dump(dict(result) if isinstance(result, Mapping) else result)
             if schema.fill_ids(key, form):  # also for a part of the record, as from `lambda data: data.pop("address")`
                 raise UserError(
                     f"the function has changed or left out the ID of {key}. This batch was not saved. Change the dict in "

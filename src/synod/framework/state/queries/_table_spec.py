@@ -30,7 +30,7 @@ _EQUALITY: Final = ("eq", "ne", "in", "isnull")
 _RANGES: Final = ("lt", "lte", "gt", "gte")
 _SEARCHES: Final = ("contains", "icontains")
 
-_EMPTY_FACTORIES: Final = (list, set, frozenset, tuple, dict)
+_EMPTY_FACTORIES: Final = (list, set, frozenset, tuple, dict, frozendict)
 _TEXT_MODULES: Final = ("pathlib", "ipaddress", "pydantic.networks", "pydantic_core")
 """Their classes are stored as text, whose order is not theirs."""
 

@@ -103,7 +103,25 @@ class Arguments:
         snapshot = Snapshot((), with_others=False)
         for value in (*self.args, *self.kwargs.values()):  # a large argument must not hide the contents of a small one
             snapshot.add([value], with_others=False, objects_max=_OBJECTS_MAX)
+        if records := self._records_in_mappings(snapshot.others):
+            snapshot.add(records, with_others=False, objects_max=_OBJECTS_MAX)
         return snapshot
+
+    def _records_in_mappings(self, others: Iterable[object]) -> list[object]:
+        """Find the records in mappings of other classes, such as a `ChainMap`. All else in them may be a cache or a client.
+
+        This reads their attributes, because their items may come from a file or a server.
+        """
+        records: list[object] = []
+        seen: set[int] = set()
+        pending = [*others]
+        while pending and len(seen) < _OBJECTS_MAX:
+            if issubclass(type(value := pending.pop()), Mapping) and id(value) not in seen:
+                inside = Snapshot([value], with_others=True, objects_max=_OBJECTS_MAX)
+                seen.update(inside.objects)
+                records += [part for part in inside.objects.values() if type(part) in self._classes]
+                pending += inside.others
+        return records
 
     def observe(self, is_own: Callable[[], bool]) -> None:
         """Learn of assignments until `close`. `is_own` returns whether the calling code belongs to the current attempt."""

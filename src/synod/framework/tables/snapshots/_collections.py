@@ -28,6 +28,8 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
+from synod.framework.conversion import READ_ONLY_MAPPINGS
+
 from ._reservation import Part
 from ._snapshot import Change, Contents, is_same, write_contents
 
@@ -185,8 +187,9 @@ def loose_collections(objects: Mapping[int, object], contents: Callable[[], dict
 
 
 def _is_wrapper(value: object) -> bool:
-    """Return whether a value is one of the `_WRAPPERS` or a named tuple."""
-    return type(value) in _WRAPPERS or (isinstance(value, tuple) and hasattr(value, "_fields"))
+    """Return whether a value is one of the `_WRAPPERS`, a named tuple, or a read-only mapping."""
+    is_named_tuple = isinstance(value, tuple) and hasattr(value, "_fields")
+    return type(value) in _WRAPPERS or is_named_tuple or isinstance(value, READ_ONLY_MAPPINGS)
 
 
 # -- comparing contents -------------------------------------------------------------------------------

@@ -7,9 +7,12 @@ import types
 from collections.abc import Collection, ItemsView, ValuesView
 from typing import Any, Final
 
+from synod.framework.conversion import READ_ONLY_MAPPINGS, with_entries
+
+from ._collections import entries_of
 from ._snapshot import Contents, Snapshot, write_contents
 
-_IMMUTABLE: Final = (tuple, frozenset, ValuesView, ItemsView)
+_IMMUTABLE: Final = (tuple, frozenset, ValuesView, ItemsView, *READ_ONLY_MAPPINGS)
 
 
 class Copies:
@@ -68,6 +71,8 @@ def _with_containers(wanted: Collection[int], contents: dict[int, Contents]) -> 
 
 
 def _rebuilt(value: Any, parts: list[Any]) -> object:
+    if isinstance(value, READ_ONLY_MAPPINGS):
+        return with_entries(value, entries_of(parts))
     if isinstance(value, ValuesView):
         return dict(enumerate(parts)).values()
     if isinstance(value, ItemsView):

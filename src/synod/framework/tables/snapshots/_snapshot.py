@@ -16,20 +16,20 @@ import functools
 import operator
 import types
 from collections import deque
-from collections.abc import Callable, Collection, ItemsView, Iterable, Sequence, ValuesView
+from collections.abc import Callable, Collection, ItemsView, Iterable, Mapping, Sequence, ValuesView
 from decimal import Decimal
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from synod.framework.conversion import attribute_names, is_model
+from synod.framework.conversion import READ_ONLY_MAPPINGS, attribute_names, is_model
 
 _NO_ATTRIBUTE: Final = sentinel("_NO_ATTRIBUTE")
 
 _SCALARS: Final = (str, bytes, int, float, type(None), Decimal, UUID, dt.date, dt.time, dt.timedelta, enum.Enum)
 
 type Contents = Sequence[Any]
-"""The items of a collection, the keys and then the values of a dict, or the attributes of another object."""
+"""The items of a collection, the keys and then the values of a mapping, or the attributes of another object."""
 
 
 class _Access(NamedTuple):
@@ -116,12 +116,12 @@ class Snapshot:
         }
 
     def changes(self) -> list[Change]:
-        """Return the objects that have other contents now."""
+        """Return the objects that have other contents now. A change behind a proxy belongs to another object."""
         return [
             Change(value, before, now)
             for access, values, contents in self._groups
             for value, before, now in zip(values, contents, access.read(values), strict=True)
-            if not _are_same(now, before)
+            if not _are_same(now, before) and type(value) is not types.MappingProxyType
         ]
 
     def is_outdated(self) -> bool:
@@ -166,6 +166,8 @@ def _access_of(kind: Any) -> _Access | None:
         return _Access(_read_items)
     if issubclass(kind, ItemsView):
         return _Access(lambda views: [[*chain.from_iterable(view)] for view in views])
+    if issubclass(kind, READ_ONLY_MAPPINGS):
+        return _Access(lambda values: [*map(_read_mapping, values)])
     if issubclass(kind, list | deque | bytearray):
         return _Access(_read_items, _write_sequence)
     if issubclass(kind, set):
@@ -217,6 +219,11 @@ def _write_set(value: set[Any], items: Contents) -> None:
     kept = set(map(id, items))
     value.difference_update([item for item in value if id(item) not in kept])
     value.update(items)
+
+
+def _read_mapping(value: Mapping[Any, Any]) -> Contents:
+    entries = [*value.items()]  # at once, because another thread may change the dict behind a proxy
+    return [*(key for key, _ in entries), *(item for _, item in entries)]
 
 
 def _read_dict(value: dict[Any, Any]) -> Contents:

@@ -21,13 +21,21 @@ from types import NoneType, UnionType
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.conversion import Message, MessageType, Mismatch, UnsupportedType, alternatives, message_of
+from synod.framework.conversion import (
+    JSON_OBJECTS,
+    Message,
+    MessageType,
+    Mismatch,
+    UnsupportedType,
+    alternatives,
+    message_of,
+)
 from synod.framework.distributed_system.requests import Request
 from synod.runtime.annotations import resolved_annotation, signature_of
 
 from ._values import NotPlain, decode_value, encode_json, encode_value, json_and_notes
 
-_PLAIN_CLASSES: Final = (str, int, float, bytes, bytearray, memoryview, list, tuple, dict)
+_PLAIN_CLASSES: Final = (str, int, float, bytes, bytearray, memoryview, list, tuple, *JSON_OBJECTS)
 
 _SUBSCRIPTED_NAME: Final = re.compile(r"([\w.]+)\[")
 

@@ -17,11 +17,11 @@ import enum
 import json
 import math
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.conversion import OMITTED_NOTES, notes_of_plain
+from synod.framework.conversion import JSON_OBJECTS, OMITTED_NOTES, notes_of_plain
 
 VALUE_BYTES_MAX: Final = 32 << 20
 
@@ -138,7 +138,7 @@ def _detach(value: object, attachments: _Attachments, outer_ids: tuple[int, ...]
         raise _Invalid("contains itself", is_convertible=False)
     if len(outer_ids) >= _DEPTH_MAX:
         raise _Invalid(f"is nested more than {_DEPTH_MAX} levels deep", is_convertible=False)
-    if isinstance(value, dict):
+    if isinstance(value, JSON_OBJECTS):
         return _detach_from_dict(value, attachments, (*outer_ids, id(value)))
     if isinstance(value, (list, tuple)):
         return _detach_from_list(value, attachments, (*outer_ids, id(value)))
@@ -146,7 +146,7 @@ def _detach(value: object, attachments: _Attachments, outer_ids: tuple[int, ...]
 
 
 def _detach_from_dict(
-    value: dict[Any, Any], attachments: _Attachments, outer_ids: tuple[int, ...]
+    value: Mapping[Any, Any], attachments: _Attachments, outer_ids: tuple[int, ...]
 ) -> dict[str, object]:
     copy = {}
     for name, item in value.items():
