@@ -24,7 +24,7 @@ UNIT = example(GUIDE, "handler-unit")
 def definitions(function: str) -> str:
     """Return the example that defines a function, up to where it opens its system."""
     [code] = [code for code in blocks("python", GUIDE) if f"\ndef {function}(" in code]
-    return code.partition("with synod")[0]
+    return code.partition("if __name__")[0]
 
 
 COMPRESS = definitions("compress")

@@ -2,6 +2,7 @@
 
 - `platform` has what differs between Linux, macOS and Windows. Its Windows side calls `kernel32`.
 - `forks` resets what a forked child has inherited.
+- `child_imports` keeps a child of `multiprocessing` from serving while it imports the program.
 - `files`, `compression` and `http_protocol` read input from outside, with limits.
 - `durable` changes files so that they survive a power failure, and `full_disk` recognizes a lack of space.
 - `pem` repairs a chain of certificates, or says which of them OpenSSL skips.

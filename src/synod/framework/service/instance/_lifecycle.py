@@ -23,6 +23,7 @@ from synod.framework.http.asgi import Problem, Send
 from synod.framework.http.serving import supervisor
 from synod.framework.service.hosting import server_cell
 from synod.runtime.background import reported
+from synod.runtime.child_imports import refuse_in_child_import
 
 from ._instance import LocalInstance, start_instance
 
@@ -122,6 +123,7 @@ class InstanceLifecycle:
         self._starting = None
 
     async def _start(self, state: dict[str, Any]) -> LocalInstance:
+        refuse_in_child_import(f"start an instance of {self._service}")
         await self._leave()  # an instance that is stranded, or whose `close` was interrupted
         instance = await start_instance(self._service, self._make, state)
         if self.is_unattended and instance.storage is not None and instance.cell.is_in_process:
