@@ -122,7 +122,7 @@ groups:
           summary: Replica {{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space.
           description: Delete files outside its data directory, or enlarge the file system, before it stops voting.
       - alert: SynodMemoryLow
-        expr: (synod_memory_used_bytes + synod_memory_catch_up_bytes or synod_memory_used_bytes) / synod_memory_limit_bytes >= 0.8
+        expr: (synod_memory_used_bytes + synod_memory_catch_up_bytes) / synod_memory_limit_bytes >= 0.8
         for: 2m
         labels: {severity: warning}
         annotations:

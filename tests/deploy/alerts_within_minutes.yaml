@@ -293,8 +293,10 @@ tests:
     interval: 1m
     input_series:
       - {series: 'synod_memory_used_bytes{job="synod", cell="prod", instance="a"}', values: 800x40}
+      - {series: 'synod_memory_catch_up_bytes{job="synod", cell="prod", instance="a"}', values: 0x40}
       - {series: 'synod_memory_limit_bytes{job="synod", cell="prod", instance="a"}', values: 1000x40}
       - {series: 'synod_memory_used_bytes{job="synod", cell="prod", instance="b"}', values: 790x13 950x1}
+      - {series: 'synod_memory_catch_up_bytes{job="synod", cell="prod", instance="b"}', values: 0x40}
       - {series: 'synod_memory_limit_bytes{job="synod", cell="prod", instance="b"}', values: 1000x40}
       - {series: 'synod_ready{job="synod", cell="prod", instance="c"}', values: 1x40}
       - {series: 'up{job="synod", cell="prod", instance="c"}', values: 1x40}
