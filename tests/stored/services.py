@@ -137,9 +137,11 @@ async def serving(app):
         await app.close()
 
 
-async def post(http, path, idempotency_key=None, user="ann"):
+async def post(http, path, idempotency_key=None, user="ann", headers=None):
     """Send a write. It is repeated only while the instance is still taking its shards."""
-    headers = {"Authorization": f"Bearer {user}"} | ({"Idempotency-Key": idempotency_key} if idempotency_key else {})
+    headers = {"Authorization": f"Bearer {user}", **(headers or {})}
+    if idempotency_key:
+        headers["Idempotency-Key"] = idempotency_key
     async with asyncio.timeout(PATIENCE_S):
         while (response := await http.post(path, headers=headers)).status_code == 503:
             assert response.json()["applied"] == "no", response.text
@@ -198,3 +200,15 @@ def check_functions(released, store, imported):
     assert released.items() <= functions_of(store).items()
     for name, definition in functions_of(imported).items():
         assert released.get(name, definition) == definition, name
+
+
+def check_protected(url):
+    """PostgreSQL must refuse to drop synod's tables, even those that a release before 0.12.0 has created."""
+    import psycopg
+    import pytest
+
+    tables = sql(url, "SELECT tablename FROM pg_tables WHERE tablename ^@ 'synod_'")
+    assert tables
+    for [table] in tables:
+        with pytest.raises(psycopg.errors.DependentObjectsStillExist, match="remove_the_drop"):
+            sql(url, f"DROP TABLE {table}")

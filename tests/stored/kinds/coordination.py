@@ -5,11 +5,14 @@ import inspect
 import json
 from dataclasses import dataclass, field
 
+import pydantic
+
 import synod
 from _waiting import wait_until
 from stored.sample import FOREVER_S, Kind
 
 SETTINGS = "/settings/shop"
+MAILER = "/settings/mailer"
 LIMIT = "/limits/exports"
 
 
@@ -104,6 +107,45 @@ class Settings(Kind):
             assert (settings.version, settings.now) == (version, Shop(10, "café", {"tea": tea, "coffee": 2}))
             await settings.change({"discount": 20})
             assert (settings.version, settings.now) == (version + 1, Shop(20, "café", {"tea": tea, "coffee": 2}))
+
+
+class Mailer(pydantic.BaseModel, frozen=True):
+    sender: str = ""
+
+
+class MailerWithToken(Mailer, frozen=True):
+    token: str = ""
+
+
+class MailerWithSecrets(Mailer, frozen=True):
+    token: pydantic.SecretStr | None = None
+    password: pydantic.SecretStr | None = None
+
+
+class PlainFields(Kind):
+    """Only `plain` says that a class has read the token, which must stay, and that none has read the password."""
+
+    since = "0.12.0"
+
+    async def write(self, sample):
+        printed(sample, "settings", "set", MAILER, "token=first-secret", "password=second-secret", "--force")
+        for model in (MailerWithToken, Mailer):
+            async with synod.connect(sample.cell) as cell, synod.Settings(model, MAILER, cell=cell):
+                await wait_until(lambda: cell.children(f"{MAILER}/instances"), "the instance's entry")
+
+    async def check(self, sample):
+        async def stored_secrets():
+            data, _ = await cell.get(MAILER)
+            return [secret for secret in ("first-secret", "second-secret") if secret.encode() in data]
+
+        async def is_erased():
+            return "second-secret" not in await stored_secrets()
+
+        async with synod.connect(sample.cell) as cell:
+            assert await stored_secrets() == ["first-secret", "second-secret"]
+            async with synod.Settings(MailerWithSecrets, MAILER, cell=cell):
+                await wait_until(is_erased, "the erasure of the password")
+            assert await stored_secrets() == ["first-secret"]
 
 
 class Limit(Kind):

@@ -73,16 +73,20 @@ def create(connect, writer, *, has_outage):
     return synod.Service("shop", api, key="/orders/{order}", fenced=True)
 
 
+def connect_to_sqlite(sample, file):
+    database = sqlite3.connect(file)
+    if sample.is_writing:  # an answer expires after a day of the database's clock
+        database.create_function("strftime", 2, lambda *_: int(time.time()) + FOREVER_S)
+    return database
+
+
 class Answers(Kind):
     """A request has finished. Since 0.3.0, another one has committed two of its three steps."""
 
     since = "0.2.0"
 
     def connect(self, sample):
-        database = sqlite3.connect("shop.db")
-        if sample.is_writing:  # an answer expires after a day of the database's clock
-            database.create_function("strftime", 2, lambda *_: int(time.time()) + FOREVER_S)
-        return database
+        return connect_to_sqlite(sample, "shop.db")
 
     def execute(self, sample, statement):
         with contextlib.closing(self.connect(sample)) as database, database:
@@ -111,6 +115,8 @@ class Answers(Kind):
             answer = {"key": "/orders/17", "by": "release"}
             assert (await post(http, "/orders/17/pay", "first")).json() == answer
             assert (await post(http, "/orders/17/pay?other=1", "first")).status_code == 422
+            if sample.is_since("0.12.0"):  # a row has the credentials of the request
+                assert (await post(http, "/orders/17/pay", "first", user="bob")).status_code == 422
             labeled_by = "release" if sample.is_since("0.3.0") else "check"
             assert (await post(http, "/orders/17/ship", "second")).json() == labeled_by
             assert self.log(sample) == ["labeled", "packed", "paid", "shipped"]
@@ -121,3 +127,28 @@ class Answers(Kind):
 
     def log(self, sample):
         return sorted(item for [item] in self.execute(sample, "SELECT item FROM log"))
+
+
+class StepsOfALoop(Kind):
+    """The record of an unnamed step has a digest of each variable that its block reads."""
+
+    since = "0.12.0"
+
+    def pack(self, sample, token, items):
+        """Commit one step for each item, and return all items that are packed."""
+        with contextlib.closing(connect_to_sqlite(sample, "steps.db")) as database:
+            database.execute("CREATE TABLE IF NOT EXISTS packed (item text)")
+            for item in items:
+                with synod.fenced(database, key="order", token=token, idempotency_key="first", final=False):
+                    database.execute("INSERT INTO packed VALUES (?)", [item])
+            return [item for [item] in database.execute("SELECT item FROM packed ORDER BY item")]
+
+    def write(self, sample):
+        assert self.pack(sample, 1, ["café", "milk"]) == ["café", "milk"]
+
+    def check(self, sample):
+        from synod.base import LocalProtocolError
+
+        with pytest.raises(LocalProtocolError, match="its variable item has another value"):
+            self.pack(sample, 2, ["café", "tea"])
+        assert self.pack(sample, 3, ["café", "milk", "tea"]) == ["café", "milk", "tea"]

@@ -145,3 +145,38 @@ async def check_writes(http, call_all):
     for path in PATHS:
         assert seen(await post(http, path, "second")) == (201, [2, ""], False)
     assert await call_all() == [2] * 5
+
+
+class CallersOfResponses(ServiceKind):
+    """A stored response has a hash of the credentials in custom headers, and so has the record of a response that is too large."""
+
+    since = "0.12.0"
+
+    RANDOM_KEY = "5d0c1b0e-7a43-4c55-9f3a-2f6f3c1f8b21"
+    """Nobody can guess it, so its sender may refresh a token."""
+
+    @staticmethod
+    async def post_as(http, path, idempotency_key, *, tenant="acme", token="old"):
+        return await post(http, path, idempotency_key, headers={"X-Tenant": tenant, "X-Auth-Token": token})
+
+    async def write(self, sample):
+        app, _ = create(self.store(sample, "tenants"))
+        async with serving(app) as http:
+            for path, key in [("/items/a", "first"), ("/items/b", self.RANDOM_KEY), (LARGE, "first")]:
+                assert (await self.post_as(http, path, key)).status_code == 201
+
+    async def check(self, sample):
+        app, _ = create(self.store(sample, "tenants"))
+        async with serving(app) as http:
+            for path, key, other in [
+                ("/items/a", "first", {"tenant": "rival"}),
+                ("/items/a", "first", {"token": "new"}),
+                ("/items/b", self.RANDOM_KEY, {"tenant": "rival"}),
+                (LARGE, "first", {"tenant": "rival"}),
+            ]:
+                withheld = await self.post_as(http, path, key, **other)
+                assert (withheld.status_code, withheld.json()["applied"]) == (422, "perhaps"), withheld.text
+            assert seen(await self.post_as(http, "/items/a", "first")) == (201, [1, ""], True)
+            assert seen(await self.post_as(http, "/items/b", self.RANDOM_KEY, token="new")) == (201, [1, ""], True)
+            large = await self.post_as(http, LARGE, "first")
+            assert (large.status_code, large.json()["applied"]) == (409, "yes")

@@ -5,3 +5,7 @@ from stored.kinds import keys
 
 class StateByKey(keys.StateByKey):
     is_in_postgres = True
+
+
+class CallersOfResponses(keys.CallersOfResponses):
+    is_in_postgres = True
