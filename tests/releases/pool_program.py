@@ -8,15 +8,9 @@ import asyncio
 import json
 import os
 import sys
-from dataclasses import dataclass
 from pathlib import Path
 
 import synod
-
-
-@dataclass
-class Order:
-    count: int
 
 
 def note_run(name):
@@ -41,13 +35,8 @@ async def handle(request, system):
     return result
 
 
-async def price(request: synod.Request[Order], system) -> int:
-    note_run("price")
-    return 3 * request.value.count
-
-
 async def serve(options, operations):
-    handler = {name: price if name == "price" else handle for name in operations} or handle
+    handler = dict.fromkeys(operations, handle) or handle
     async with synod.AsyncDistributedSystem(handler=handler, **options) as system:
         print("open", flush=True)
         await system.serve_forever()

@@ -2,7 +2,6 @@
 
 import datetime as dt
 import os
-import random
 from decimal import Decimal
 
 from fastapi import FastAPI
@@ -19,7 +18,6 @@ class Wallet(BaseModel):
     units: int | None = None
     amount: Decimal | None = None
     opens: dt.time | None = None
-    note: str = ""
 
 
 wallets = app.table("/wallets/{id}", Wallet, index=["units", "opens"], unique=["amount"])
@@ -28,11 +26,6 @@ wallets = app.table("/wallets/{id}", Wallet, index=["units", "opens"], unique=["
 @api.post("/wallets")
 async def add(wallet: Wallet):
     await wallets.add(wallet)
-
-
-@api.post("/ballast")
-async def add_ballast(number: int):
-    await wallets.add(Wallet(id=number, note=random.randbytes(50_000).hex()))
 
 
 @api.post("/pages")

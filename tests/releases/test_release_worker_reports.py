@@ -44,7 +44,7 @@ def test_workers_of_both_releases_are_shown(tmp_path, replica):
             for command in (PREVIOUS, NEW):
                 lines = site.run(command, *SYNOD, "services").splitlines()
                 assert sum("0/8" in line for line in lines) == 2
-                assert sum("invert" in line for line in lines) == 2 + (command == replica == NEW)
+                assert sum("invert" in line for line in lines) == 4  # each worker, and its one operation
                 doctor = subprocess.run(
                     [sys.executable, *SYNOD, "doctor", "--json"],
                     capture_output=True,
@@ -54,4 +54,4 @@ def test_workers_of_both_releases_are_shown(tmp_path, replica):
                 failing = [
                     one for one in json.loads(doctor.stdout)["findings"] if one["id"] == "service-worker-failing"
                 ]
-                assert len(failing) == (replica == NEW)
+                assert len(failing) == 2

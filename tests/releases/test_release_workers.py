@@ -1,7 +1,6 @@
 """Workers and callers of the previous release work with those of this one, and are replaced one by one without a failed request."""
 
 import asyncio
-from dataclasses import dataclass
 
 import pytest
 
@@ -68,7 +67,7 @@ async def test_the_limits_hold_for_an_old_caller(pool, operations, concurrency, 
 
 
 async def test_an_old_caller_finds_the_worker_that_has_its_operation(pool):
-    """It cannot tell the workers apart, so the wrong one declines. The workers must not stay full of each other's requests."""
+    """It reads the operations in the workers' entries."""
     workers = {name: await pool.worker(NEW, name, concurrency={name: 1}) for name in OPERATIONS}
     caller = await pool.caller(PREVIOUS)
     for _ in range(5):
@@ -78,32 +77,8 @@ async def test_an_old_caller_finds_the_worker_that_has_its_operation(pool):
         assert all(len(pool.runs_of(request)) == 1 for request in requests)
 
 
-async def test_an_unknown_operation_of_an_old_caller_fails_and_runs_nothing(pool):
-    await pool.worker(NEW, *OPERATIONS)
-    caller = await pool.caller(PREVIOUS)
-    for kind in KINDS:
-        for path in ("refund", None):
-            response = await caller.send(pool.request(kind, path), timeout=15)
-            assert response["error"] == "HandlerFailed"
-            assert "was not applied" in response["message"]
-            assert "have: mail, order" in response["message"]
-    assert pool.runs() == []
-
-
-async def test_an_old_caller_sends_plain_data_to_a_typed_operation(pool):
-    await pool.worker(NEW, "price")
-    caller = await pool.caller(PREVIOUS)
-    for kind in KINDS:
-        request = {"type": kind, "key": "k", "path": "price"}
-        misfit = await caller.send(request | {"value": {"count": "many"}})
-        assert misfit["error"] == "HandlerFailed"
-        assert "count" in misfit["message"]
-        assert await caller.send(request | {"value": {"count": 2}}) == {"value": 6}
-    assert len(pool.runs()) == len(KINDS)
-
-
 async def test_a_drain_moves_the_waiting_requests_of_an_old_caller(pool):
-    """Two requests have got slots of the worker, and wait there for the only slot of their operation."""
+    """Two requests wait for the only slot of their operation."""
     concurrency = {"order": 1, "mail": 3}
     first = await pool.worker(NEW, *OPERATIONS, concurrency=concurrency)
     caller = await pool.caller(PREVIOUS)
@@ -123,18 +98,11 @@ async def test_a_drain_moves_the_waiting_requests_of_an_old_caller(pool):
 # -- a new caller, and old workers --------------------------------------------------------------------
 
 
-@dataclass
-class Steps:
-    name: str
-
-
-async def test_a_new_caller_sends_any_path_but_no_typed_value_to_an_old_worker(pool):
-    worker = await pool.worker(PREVIOUS)
+async def test_a_new_caller_finds_the_old_worker_that_has_its_operation(pool):
+    workers = {name: await pool.worker(PREVIOUS, name, concurrency={name: 1}) for name in OPERATIONS}
     for kind in KINDS:
-        with pytest.raises(synod.UserError):
-            await pool.system.process_request(synod.Request(kind, "count", Steps("typed")))
-        for path in ("order", None):
-            outcome = await pool.system.process_request(synod.Request(**pool.request(kind, path, "count", saves=True)))
+        for name, worker in workers.items():
+            outcome = await pool.system.process_request(synod.Request(**pool.request(kind, name, "count", saves=True)))
             assert outcome.value == {"pid": worker.pid}
     assert (len(pool.runs()), await pool.system.read("count")) == (4, 4)
 
@@ -167,7 +135,7 @@ async def test_handlers_of_both_releases_call_each_other(pool):
 
 
 async def test_a_read_is_not_repeated_after_its_nested_request_to_an_old_worker(pool):
-    """The old worker saves without asking, so the request itself must count as a save."""
+    """The old worker's save counts as a save of the outer read, whose worker is then lost."""
     new, old = [await pool.worker(version, concurrency=1) for version in (NEW, PREVIOUS)]
     caller = await pool.caller(NEW)
 

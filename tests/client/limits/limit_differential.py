@@ -71,13 +71,7 @@ def previous_limits():
     """Return the module `_limit` of the previous release, which then runs on today's client."""
     name = "synod_previous_client"
     package = sys.modules[name] = types.ModuleType(name)
-    client = previous_source() / "synod" / "client"
-    if (client / "limits").is_dir():
-        package.__path__ = [str(client / "limits")]
-    else:  # up to 0.11.0, rate limits import the rest of the client from beside them
-        package.__path__ = [str(client)]
-        for shared in ("znodes._background", "connection._clock", "znodes._directory", "_errors", "znodes._waiting"):
-            sys.modules[f"{name}.{shared.rpartition('.')[2]}"] = importlib.import_module(f"synod.client.{shared}")
+    package.__path__ = [str(previous_source() / "synod" / "client" / "limits")]
     return importlib.import_module(f"{name}._limit")
 
 

@@ -332,25 +332,35 @@ def test_mypy_infers_the_value(tmp_path):
 
 
 OLD_WORKER = """
-import sys, synod
+import datetime as dt, sys, synod
 
-def echo(request, system):
-    return request.value
+def next_day(request: synod.Request[dt.date], system) -> dt.date:
+    return request.value + dt.timedelta(days=1)
 
-with synod.DistributedSystem(["node1"], cell=sys.argv[1], namespace=sys.argv[2], handler=echo):
+with synod.DistributedSystem(["node1"], cell=sys.argv[1], namespace=sys.argv[2], handler=next_day):
     print("serving", flush=True)
     sys.stdin.read()
 """
 
 OLD_CALLER = """
-import sys, synod
+import dataclasses, datetime as dt, sys, synod
+
+@dataclasses.dataclass
+class Payment:
+    amount: int
+
+@dataclasses.dataclass
+class Receipt:
+    total: int
+    day: dt.date
+    stamp: bytes
 
 with synod.DistributedSystem(["node1"], cell=sys.argv[1], namespace=sys.argv[2], handler="remote") as system:
-    print(system.process_request(synod.Request("write", "ann", {"amount": 5}), 60).value)
+    print(system.process_request(synod.Request("write", "ann", Payment(5)), 60, returns=Receipt).value)
     try:
-        system.process_request(synod.Request("write", "ann", {"amount": -5}), 60)
-    except synod.HandlerFailed as error:
-        print(error.message)
+        system.process_request(synod.Request("write", "ann", Payment(-5)), 60)
+    except synod.UserError as error:
+        print(error)
 """
 
 
@@ -362,15 +372,14 @@ def previous_release(program, hosts, namespace):
 
 @pytest.mark.slow
 @pytest.mark.requires("previous-release")
-def test_a_worker_of_the_previous_release_gets_no_converted_value(local_hosts, tmp_path):
-    """It would pass the date to its handler as text."""
+def test_a_worker_of_the_previous_release_takes_and_returns_typed_values(local_hosts, tmp_path):
     with previous_release(OLD_WORKER, local_hosts, tmp_path.name) as worker:
         assert worker.stdout.readline() == "serving\n"
         with synod.DistributedSystem(["node1"], cell=local_hosts, namespace=tmp_path.name, handler="remote") as system:
-            outcome = system.process_request(Request("read", value={"amount": 5}), 60, returns=Payment)
-            assert outcome.value == Payment(amount=5)
-            with pytest.raises(synod.UserError, match="upgrade synod on the worker"):
-                system.process_request(Request("read", value=DAY), 60)
+            outcome = system.process_request(Request("read", value=DAY), 60, returns=dt.date)
+            assert outcome.value == DAY + dt.timedelta(days=1)
+            with pytest.raises(synod.UserError, match="which was not called"):
+                system.process_request(Request("read", value=Payment(amount=5)), 60)
 
 
 @pytest.mark.slow
@@ -381,5 +390,5 @@ def test_a_caller_of_the_previous_release_can_use_a_typed_handler(local_hosts, t
         previous_release(OLD_CALLER, local_hosts, tmp_path.name) as caller,
     ):
         result, refusal = caller.communicate(timeout=120)[0].splitlines()
-    assert result == repr({"total": 5, "day": "2030-03-30", "stamp": b"\xff"})
+    assert result == repr(Receipt(5, DAY, b"\xff"))
     assert "which was not called: value.amount" in refusal

@@ -204,13 +204,15 @@ async def test_this_version_and_the_previous_release_replay_the_records_of_each_
     """A retry may reach either version during a rolling upgrade."""
     path = previous_source() / "synod/framework/service/retries/_stored_response.py"
     old = runpy.run_path(str(path), run_name="synod.framework.service.retries.released")
-    before = old["Fingerprint"]("whole", "request", "order-1")
-    now = Fingerprint(*before, caller([(b"x-auth-token", b"ann")], "order-1"))
+    now = Fingerprint("whole", "request", "order-1", caller([(b"x-auth-token", b"ann")], "order-1"))
+    before = old["Fingerprint"](*now)
     start, sent = {"status": 201, "headers": []}, asyncio.Queue()
     for record, fingerprint in (
         (old["StoredResponse"].of(record_of(now, start, b"body", 100), "order-1"), before),
         (StoredResponse.of(old["record_of"](before, start, b"body", 100), "order-1"), now),
     ):
+        with pytest.raises(Problem, match="other credentials"):
+            record.check(fingerprint._replace(caller=""))
         record.check(fingerprint)
         await record.replay(sent.put)
         assert sent.get_nowait()["headers"] == [(b"idempotent-replayed", b"true")]
