@@ -37,6 +37,20 @@ def run(users, program):
     subprocess.run([sys.executable, "-c", text], check=True, timeout=PATIENCE_S)
 
 
+def test_a_pool_of_multiprocessing_is_covered_if_it_is_imported_under_a_lock():
+    program = """
+from contextvars import ContextVar
+lazy from multiprocessing.pool import ThreadPool
+from synod.runtime.thread_pools import pass_to_pool_jobs
+
+lock = ContextVar("lock", default="")
+pass_to_pool_jobs(lock, lock.get)
+with ThreadPool(1) as pool, lock.set("held"):
+    assert pool.apply(lock.get) == "held"
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE_S)
+
+
 def test_a_job_gets_only_the_registered_variables_in_every_order():
     program = """
 assert futures.ThreadPoolExecutor.submit.__wrapped__ is original

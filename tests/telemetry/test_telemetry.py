@@ -162,7 +162,7 @@ def test_the_page_has_the_table_of_the_code():
 
 
 def test_a_program_without_opentelemetry_loads_nothing():
-    """Connecting looks whether the program has imported it. The second connect finds it; the page's example runs."""
+    """synod waits for the program to import it, which the page's example then does."""
     code = example(PAGE, "telemetry-in-memory")
     before = (
         "import sys, synod\nfrom synod.base import hook\n"
@@ -171,6 +171,21 @@ def test_a_program_without_opentelemetry_loads_nothing():
     )
     done = subprocess.run([sys.executable, "-c", before + code], capture_output=True, text=True, check=False)
     assert done.stdout.splitlines() == ["None False False", *printed(code)], done.stderr
+
+
+def test_a_client_reports_to_an_opentelemetry_that_is_imported_after_it_has_connected():
+    program = """
+import synod
+lazy from opentelemetry import metrics
+lazy from opentelemetry.sdk.metrics import MeterProvider, export
+with synod.local() as cell:
+    cell.exists("/")
+    metrics.set_meter_provider(MeterProvider([reader := export.InMemoryMetricReader()]))
+    cell.exists("/")
+print(reader.get_metrics_data().to_json())
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert "client.operation.duration" in done.stdout, done.stderr
 
 
 def test_an_old_opentelemetry_does_not_keep_a_program_from_connecting(monkeypatch):

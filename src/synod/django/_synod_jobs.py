@@ -14,7 +14,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.utils.module_loading import module_has_submodule
 
 from synod.base import SynodError
-from synod.framework.jobs import COMMON_APP_NAMES, Jobs, is_job
+from synod.framework.jobs import COMMON_APP_NAMES, Jobs, jobs_in
 
 from ._project import project_name
 
@@ -64,4 +64,4 @@ def _marked() -> Iterator[Callable[..., Any]]:
     """Find the marked functions. Other libraries may have modules with the same name."""
     for config in apps.get_app_configs():
         if module_has_submodule(config.module, "jobs"):
-            yield from filter(is_job, vars(import_module(f"{config.name}.jobs")).values())
+            yield from jobs_in(import_module(f"{config.name}.jobs"))

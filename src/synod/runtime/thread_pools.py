@@ -21,6 +21,8 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextvars import ContextVar
 from typing import Any, Final
 
+from .imports import when_imported
+
 type Values = Sequence[tuple[ContextVar[Any], object]]
 """Context variables, each with the value that it gets in a job."""
 
@@ -37,14 +39,12 @@ _patched_submit: Final[dict[type[Executor], object]] = {}
 def pass_to_pool_jobs[T](variable: ContextVar[T], of_caller: Callable[[], T]) -> None:
     """From now on, run each job and its callbacks with the variable set to what `of_caller` returned to their submitter.
 
-    A false value is not passed on. The pools of `multiprocessing` are covered only if that package is loaded, so call
-    this before each use of the variable.
+    A false value is not passed on.
     """
     _for_all_pools[variable] = of_caller
     _patch_executor(ThreadPoolExecutor, user=variable)
     _patch_futures()
-    if "multiprocessing" in sys.modules:
-        _patch_multiprocessing()
+    when_imported("multiprocessing.pool", _patch_multiprocessing)
 
 
 def pass_to_executor_jobs(of_caller: Callable[[], Values]) -> None:

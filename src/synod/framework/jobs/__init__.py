@@ -12,7 +12,7 @@ lazy from synod.formats.jobs import MEMBERS, NeverDue, Schedule, parse_schedule
 
 lazy from ._alembic import migrate_once
 lazy from ._clock_check import CheckedClock
-lazy from ._decorators import cron, every, is_job, leader, once
+lazy from ._decorators import cron, every, jobs_in, leader, once
 lazy from ._jobs import COMMON_APP_NAMES, Jobs
 lazy from ._once import JobFailed, wait_done
 lazy from ._overdue import overdue
@@ -32,8 +32,8 @@ __all__ = [
     "cron",
     "cron_schedule",
     "every",
-    "is_job",
     "is_utc",
+    "jobs_in",
     "leader",
     "migrate_once",
     "once",

@@ -100,7 +100,7 @@ class InstanceMaker:
         if doubt := self._state.atomic_doubt(self._keys):
             self._refuse([doubt])
         if self._state.has_state:
-            adapt("state")  # after the routes are read, which imports Django's views and their libraries
+            adapt("state")
         return self._new_settings(
             service=self._service,
             rules=table.published(self._keys.functions.task_templates()),

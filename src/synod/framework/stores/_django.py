@@ -1,7 +1,7 @@
 """The driver for `django.db.connection`. It uses `transaction.atomic`, so that `on_commit` works as usual."""
 
 import contextlib
-import sys
+import importlib
 from typing import Any
 
 from synod.runtime.libraries import require, warn_unsupported
@@ -15,7 +15,7 @@ class Django(Driver):
     def __init__(self, connection: object) -> None:
         self.connection: Any = connection
         self.sql = sql_of(getattr(connection, "vendor", "this database"))
-        self._library: Any = sys.modules["django.db.transaction"]
+        self._library: Any = importlib.import_module("django.db.transaction")
         self._atomics: list[Any] = []
         self._is_in_test_case = False
 

@@ -5,6 +5,8 @@ import contextlib
 import importlib
 import inspect
 import json
+import subprocess
+import sys
 from collections import Counter
 
 import httpx
@@ -75,6 +77,20 @@ async def world(http, cell, unique):
 
 def states(world) -> dict[str, HealthState]:
     return {line.endpoint.name: line.state for line in world.balancer.statistics()}
+
+
+def test_a_transport_is_of_the_kind_of_a_library_that_is_imported_lazily():
+    program = """
+import asyncio, synod
+lazy import httpx
+
+async def main():
+    async with synod.local() as cell, synod.Transport(cell) as transport:
+        assert isinstance(transport, httpx.AsyncBaseTransport)
+
+asyncio.run(main())
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
 async def test_a_transport_is_one_of_the_librarys_own_kind(http, cell):

@@ -153,7 +153,7 @@ async def connect():
 Connection = Annotated[list, Depends(connect)]
 
 
-@pytest.mark.parametrize("storage", ["table", "state", "pipelined"])
+@pytest.mark.parametrize("storage", ["table", "state"])
 @pytest.mark.parametrize("middleware", MIDDLEWARE)
 async def test_the_task_of_a_saved_write_runs_once(synod_cell, middleware, storage):
     shop = Shop(api := FastAPI(), *MIDDLEWARE[middleware], storage=storage)
@@ -164,16 +164,22 @@ async def test_the_task_of_a_saved_write_runs_once(synod_cell, middleware, stora
             assert ((await client.post("/orders/1")).status_code, shop.seen) == (200, ["open"] * count)
 
 
-@pytest.mark.parametrize("storage", ["table", "pipelined"])
 @pytest.mark.parametrize("middleware", MIDDLEWARE)
-async def test_the_task_of_a_response_of_starlette_runs_once(synod_cell, middleware, storage):
+async def test_writes_that_share_a_commit_each_run_their_task(synod_cell, middleware):
+    shop = Shop(api := FastAPI(), *MIDDLEWARE[middleware], storage="pipelined")
+    api.post("/orders/{number}", dependencies=[Depends(shop.notifier())])(shop.order)
+    async with shop.client() as client:
+        responses = await asyncio.gather(*(client.post("/orders/1") for _ in range(10)))
+    assert ([response.status_code for response in responses], shop.seen) == ([200] * 10, ["open"] * 10)
+
+
+@pytest.mark.parametrize("middleware", MIDDLEWARE)
+async def test_the_task_of_a_response_of_starlette_runs_once(synod_cell, middleware):
     async def order(request):
         await shop.change()
         return Response(background=BackgroundTask(shop.mail, ["sent"]))
 
-    shop = Shop(
-        Starlette(routes=[Route("/orders/{number}", order, methods=["POST"])]), *MIDDLEWARE[middleware], storage=storage
-    )
+    shop = Shop(Starlette(routes=[Route("/orders/{number}", order, methods=["POST"])]), *MIDDLEWARE[middleware])
     assert (await shop.post(), shop.seen) == (200, ["sent"])
 
 

@@ -7,8 +7,8 @@ their response is replaced before anything can save it for a retry.
 
 import asyncio
 import gc
+import importlib
 import math
-import sys
 import time
 from functools import partial
 from typing import Final
@@ -58,7 +58,7 @@ async def _serve(
 
 def _django_memory_bytes_max() -> int:
     """Return the size up to which the files of a form are expected to stay in memory."""
-    settings = sys.modules["django.conf"].settings
+    settings = importlib.import_module("django.conf").settings
     if "django.core.files.uploadhandler.MemoryFileUploadHandler" not in settings.FILE_UPLOAD_HANDLERS[:1]:
         return 0
     return min(int(settings.FILE_UPLOAD_MAX_MEMORY_SIZE or 0), _DJANGO_MEMORY_BYTES_MAX)

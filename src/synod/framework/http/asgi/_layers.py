@@ -1,5 +1,6 @@
 """Inspects the application that a `Service` wraps, which may be hidden behind layers of middleware."""
 
+import importlib
 import inspect
 import sys
 from collections.abc import Iterator
@@ -77,7 +78,9 @@ def root_of(app: object) -> str:
     The application serves both `/api/items/5` and `/items/5`, which is what a proxy sends. So both have the same key.
     """
     roots = (
-        sys.modules["django.conf"].settings.FORCE_SCRIPT_NAME if is_django(layer) else getattr(layer, "root_path", "")
+        importlib.import_module("django.conf").settings.FORCE_SCRIPT_NAME
+        if is_django(layer)
+        else getattr(layer, "root_path", "")
         for layer in takewhile(lambda layer: not hasattr(layer, SERVES_WSGI), layers(app))  # Flask's is a directory
     )
     script_name: str = getattr(layer_with(app, SERVES_WSGI), "script_name", "")

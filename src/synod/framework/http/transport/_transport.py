@@ -10,6 +10,7 @@ Start with `Transport.handle_async_request`.
 
 import asyncio
 import contextlib
+import importlib
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import cache
@@ -106,6 +107,9 @@ class Transport(_Base):
 
     def __new__(cls, *_args: object, **_options: object) -> Self:
         """Make an instance of the libraries' own class too, as wrappers such as httpx-retries ask for it."""
+        for name in sys.lazy_modules.intersection(LIBRARIES):  # a class cannot get that base later
+            with contextlib.suppress(ModuleNotFoundError):
+                importlib.import_module(name)
         loaded = [library for name in LIBRARIES if (library := sys.modules.get(name)) is not None]
         bases = dict.fromkeys(library.AsyncBaseTransport for library in loaded)  # one may be an alias of the other
         kind: Any = cls

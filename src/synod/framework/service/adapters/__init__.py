@@ -17,13 +17,13 @@
 Start with the table `PATCHES` at the end of a framework's module. A method has one row, whose wrapper does all its jobs.
 """
 
-import sys
 from typing import Final
 
 from synod.framework.service.adapters import _django, _django_orm, _fastapi, _flask, _litestar, _starlette
+from synod.runtime.imports import when_imported
 
 lazy from ._bypass import APP_IN_SCOPE, BYPASSING, table_services
-lazy from ._patch import NEEDED, Need, apply
+lazy from ._patch import NEEDED, Need
 
 __all__ = ["APP_IN_SCOPE", "BYPASSING", "PATCHES", "adapt", "table_services"]
 
@@ -38,8 +38,8 @@ PATCHES: Final = (
 
 
 def adapt(*needs: Need) -> None:
-    """Patch the frameworks that the application has imported, once for the whole process."""
+    """Patch the frameworks that the application has imported or will import, once for the whole process."""
     NEEDED.update(needs)
     for patch in PATCHES:
-        if patch.need in needs and sys.modules.get(patch.library) is not None and patch.applies():
-            apply(patch)
+        if patch.need in needs:
+            when_imported(patch.after or patch.library, patch.apply_if_fit)

@@ -6,6 +6,8 @@ save in its place. It is *postponed* until the application has returned.
 
 FastAPI keeps a view's dependencies open for its tasks, and they can be closed only in the asyncio task that has opened them. So
 behind middleware, a view with `BackgroundTasks` runs in an asyncio task of its own, which can wait while the middleware continues.
+Any other view stays in the asyncio task of its middleware, because the two may share something by task, such as a database session.
+If such a view gives its response a `background` itself, and that task is postponed, the view's dependencies end before it.
 """
 
 # ruff: noqa: ANN401 -- classes and objects of the frameworks

@@ -9,7 +9,6 @@ import asyncio
 import functools
 import importlib
 import logging
-import sys
 from typing import Any, Final
 
 from synod.framework.http.asgi import SAFE_METHODS, Scope, note_cause
@@ -63,7 +62,7 @@ def _watch_view(make_atomic: Any) -> Any:
             with _watch(request):
                 return await view(request, *args, **kwargs)
 
-        is_async = sys.modules["asgiref.sync"].iscoroutinefunction(view)
+        is_async = importlib.import_module("asgiref.sync").iscoroutinefunction(view)
         return functools.wraps(view)(watched_async if is_async else watched)
 
     return watching
@@ -80,11 +79,6 @@ def _note_handled(module: str, name: str, handle: Any) -> Any:
     return noting
 
 
-def _is_set_up() -> bool:
-    """Return whether Django has its settings, without which the views of Django REST framework cannot be imported."""
-    return "django.apps" in sys.modules and bool(sys.modules["django.apps"].apps.ready)
-
-
 def _response_for(request: Any, error: BaseException) -> Any:
     if is_restart(error):
         status = DROPPED_STATUS
@@ -94,7 +88,7 @@ def _response_for(request: Any, error: BaseException) -> Any:
     else:
         return None
     request.close()
-    return sys.modules["django.http"].HttpResponse(status=status)
+    return importlib.import_module("django.http").HttpResponse(status=status)
 
 
 def _finish(respond: Any) -> Any:
@@ -150,7 +144,7 @@ def _refuse(process: Any) -> Any:
         if own is not None or (response := error_response(exception, request.method)) is None:
             return own
         body, status, headers = response
-        return sys.modules["django.http"].HttpResponse(body, MEDIA_TYPE, status, headers=headers)
+        return importlib.import_module("django.http").HttpResponse(body, MEDIA_TYPE, status, headers=headers)
 
     return refusing
 
@@ -167,7 +161,7 @@ def _tested_service(handler: object) -> TableService | None:
     """Return the service for a test client. Perhaps only the views import it."""
     if not test_fixtures:
         return None
-    if isinstance(name := getattr(sys.modules["django.conf"].settings, "ROOT_URLCONF", None), str):
+    if isinstance(name := getattr(importlib.import_module("django.conf").settings, "ROOT_URLCONF", None), str):
         importlib.import_module(name)
     return service_around(handler)
 
@@ -188,7 +182,7 @@ def _report(error: BaseException, request: object) -> None:
     try:
         raise error  # the receivers read `sys.exc_info`
     except type(error):
-        sys.modules["django.core.signals"].got_request_exception.send(sender=None, request=request)
+        importlib.import_module("django.core.signals").got_request_exception.send(sender=None, request=request)
 
 
 def _native(response: Response[Any], **request: object) -> Any:
@@ -197,7 +191,7 @@ def _native(response: Response[Any], **request: object) -> Any:
         return response.native
     if response.error is not None:
         _report(response.error, *request.values())
-    native = sys.modules["django.http"].HttpResponse(response.body, status=response.status)
+    native = importlib.import_module("django.http").HttpResponse(response.body, status=response.status)
     vars(native).update(request)
     for name, value in response.headers:
         if name == "set-cookie":
@@ -244,8 +238,11 @@ PATCHES: Final = (
     Patch("keys", "django.core.handlers.base:BaseHandler.get_response", _finish),
     Patch("keys", "django.core.handlers.base:BaseHandler.get_response_async", _finish_task),
     Patch("state", "django.core.handlers.base:BaseHandler.make_view_atomic", _watch_view),
-    Patch("state", "rest_framework.views:APIView.handle_exception", _note_for_rest_framework, _is_set_up),
-    Patch("state", "ninja.main:NinjaAPI.on_exception", _note_for_ninja, _is_set_up),
+    # These two modules cannot be imported before Django has its settings.
+    Patch(
+        "state", "rest_framework.views:APIView.handle_exception", _note_for_rest_framework, after="rest_framework.views"
+    ),
+    Patch("state", "ninja.main:NinjaAPI.on_exception", _note_for_ninja, after="ninja.main"),
     Patch("atomic", "django.core.handlers.asgi:ASGIHandler.send_response", _finish_stream),
     Patch("errors", "django.core.handlers.base:BaseHandler.process_exception_by_middleware", _refuse),
     Patch("causes", "django.core.handlers.exception:response_for_exception", _note_cause),

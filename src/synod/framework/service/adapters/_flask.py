@@ -3,6 +3,7 @@
 # ruff: noqa: ANN401 -- classes and objects of the framework
 
 import functools
+import importlib
 import sys
 from collections.abc import Callable
 from typing import Any, Final
@@ -20,7 +21,7 @@ from ._watch import Watch
 
 
 def _status_of(error: Any) -> int | None:
-    if not isinstance(error, sys.modules["werkzeug.exceptions"].HTTPException):
+    if not isinstance(error, importlib.import_module("werkzeug.exceptions").HTTPException):
         return None
     status: int | None = getattr(error.response, "status_code", error.code)  # `abort(redirect(...))` has no code
     return status
@@ -125,5 +126,5 @@ PATCHES: Final = (
     Patch("deferring", "werkzeug.wrappers:Response.call_on_close", _defer_callback),
     Patch("errors", "flask.app:Flask.handle_user_exception", _refuse),
     Patch("tables", "flask.app:Flask.__call__", _mark),
-    Patch("tests", "werkzeug.test:run_wsgi_app", _take_detour, lambda: "flask" in sys.modules),
+    Patch("tests", "werkzeug.test:run_wsgi_app", _take_detour, after="flask"),
 )

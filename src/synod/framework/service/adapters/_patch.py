@@ -17,16 +17,24 @@ NEEDED: Final[set[Need]] = set()
 
 
 class Patch(NamedTuple):
-    """One method, as `module:Class.method` or `module:function`, the function that wraps it, and a condition."""
+    """One method, as `module:Class.method` or `module:function`, the function that wraps it, and a condition.
+
+    It is applied once the program has imported its library, or else the module `after`.
+    """
 
     need: Need
     target: str
     wrap: Callable[[Any], Any]
     applies: Callable[[], bool] = lambda: True
+    after: str | None = None
 
     @property
     def library(self) -> str:
         return self.target.partition(".")[0]
+
+    def apply_if_fit(self) -> None:
+        if self.applies():
+            apply(self)
 
 
 def apply(patch: Patch) -> None:

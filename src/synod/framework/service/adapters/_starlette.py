@@ -3,7 +3,7 @@
 # ruff: noqa: ANN401 -- classes and objects of the framework
 
 import functools
-import sys
+import importlib
 from types import FunctionType
 from typing import Any, Final
 
@@ -127,7 +127,7 @@ def _refuse(respond: Any) -> Any:
         if (response := error_response(error, request.method)) is None:
             return respond(self, request, error)
         expected(error)
-        return sys.modules["starlette.responses"].Response(*response, MEDIA_TYPE)
+        return importlib.import_module("starlette.responses").Response(*response, MEDIA_TYPE)
 
     return refusing
 
@@ -145,7 +145,7 @@ async def _refusing_query(handle: Any, route: object, scope: Scope, receive: Rec
     except REJECTIONS as bad:
         if has_begun or (response := error_response(bad, scope["method"])) is None:
             raise
-        await sys.modules["starlette.responses"].Response(*response, MEDIA_TYPE)(scope, receive, send)
+        await importlib.import_module("starlette.responses").Response(*response, MEDIA_TYPE)(scope, receive, send)
 
 
 PATCHES: Final = (

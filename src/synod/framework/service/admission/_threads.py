@@ -9,6 +9,7 @@ Django (ASGI)         none: each request gets a thread of its own
 """
 
 import asyncio
+import importlib
 import math
 import sys
 from collections.abc import Iterable
@@ -95,9 +96,9 @@ class ThreadPools:
 
 def _litestar_executor() -> ThreadPoolExecutor | None:
     """A loop does not reveal its default executor, so it gets one like the one that it would create."""
-    if (litestar := sys.modules.get("litestar.concurrency")) is None:
+    if sys.modules.get("litestar") is None:
         return None
-    executor: ThreadPoolExecutor | None = litestar.get_asyncio_executor()
+    executor: ThreadPoolExecutor | None = importlib.import_module("litestar.concurrency").get_asyncio_executor()
     if executor is None:
         executor = ThreadPoolExecutor(thread_name_prefix="asyncio")
         asyncio.get_running_loop().set_default_executor(executor)

@@ -7,7 +7,6 @@ import importlib
 import inspect
 import logging
 import re
-import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Annotated, Any, Final
@@ -119,7 +118,7 @@ def _ninja_parsers(operation: Any) -> Iterator[tuple[str, ParameterParser]]:  # 
             for name, field in model.model_fields.items():
                 kind = Annotated[field.annotation, *field.metadata] if field.metadata else field.annotation
                 if kind is not str:
-                    parse = sys.modules["pydantic"].TypeAdapter(kind).validate_python
+                    parse = importlib.import_module("pydantic").TypeAdapter(kind).validate_python
                     yield field.alias or name, of_type(f"ninja {kind!r}", parse, kind)
 
 

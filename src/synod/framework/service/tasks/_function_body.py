@@ -2,13 +2,14 @@
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from typing import Any
 
 from synod.base import UserError
-from synod.framework._django_connections import with_fresh_connections
+from synod.framework._django_connections import DJANGO_DB_MODULE, with_fresh_connections
 from synod.framework.tables import Restart
 from synod.framework.tables.orm import HeldSql
 
@@ -31,7 +32,8 @@ class FunctionBody:
         """Return the function's result."""
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         # Inside an attempt that holds its SQL, the connections belong to that attempt.
-        function = with_fresh_connections(self._function) if HeldSql.is_wanted() else self._function
+        has_own_connections = DJANGO_DB_MODULE in sys.modules and HeldSql.is_wanted()
+        function = with_fresh_connections(self._function) if has_own_connections else self._function
         try:
             if self._threads is None:
                 return await function(*bound.args, **bound.kwargs)

@@ -31,6 +31,8 @@ everything is committed, Django works as it does without synod, and the attempt 
 
 import asyncio
 import contextlib
+import functools
+import importlib.util
 import logging
 import sys
 import threading
@@ -121,8 +123,11 @@ class HeldSql:
 
     @staticmethod
     def is_wanted() -> bool:
-        """Return whether this process may use Django's ORM, and no enclosing attempt holds its SQL."""
-        if "django.db.backends.utils" not in sys.modules:
+        """Return whether this process may use Django's ORM, and no enclosing attempt holds its SQL.
+
+        Django need not be imported yet, because the attempt itself may import it.
+        """
+        if sys.modules.get("django") is None and not _is_django_installed():
             return False
         enclosing = CURRENT_SQL.get()
         return enclosing is None or not enclosing.is_open
@@ -140,7 +145,7 @@ class HeldSql:
         By default, all attempts would share one thread. An attempt that waited there for a lock in the database would block the
         attempt that holds the lock.
         """
-        asgiref = sys.modules["asgiref.sync"]
+        asgiref = importlib.import_module("asgiref.sync")
         async with asgiref.ThreadSensitiveContext():
             try:
                 yield
@@ -447,6 +452,12 @@ class HeldSql:
         ending = Context().run(pool.submit, end)  # the thread must not inherit the attempt's context variables
         pool.shutdown(wait=False)
         return ending
+
+
+@functools.cache
+def _is_django_installed() -> bool:
+    spec = importlib.util.find_spec("django")
+    return spec is not None and spec.origin is not None  # any directory of that name is a namespace package
 
 
 def _database_of(connection: Any) -> object:
