@@ -241,6 +241,42 @@ async def test_a_view_that_middleware_overtakes_runs_its_task_only_if_it_has_los
     assert (await shop.post(), shop.seen) == (status, ["open"] if moment == "never" else [])
 
 
+@pytest.mark.parametrize("moment", ["view", "stream"])
+@pytest.mark.parametrize("middleware", [[], [streaming]], ids=["none", "streaming"])
+async def test_a_client_that_leaves_a_stream_does_not_cost_a_saved_write_its_task(synod_cell, middleware, moment):
+    shop, has_left = Shop(api := FastAPI(), *middleware), asyncio.Event()
+
+    async def endless():
+        yield b"first"
+        await asyncio.Event().wait()
+
+    @api.post("/orders/{number}", dependencies=[Depends(shop.notifier())])
+    async def order(number: int):
+        await shop.change()
+        return StreamingResponse(leaving() if moment == "view" else endless())
+
+    async def leaving():
+        asyncio.get_running_loop().call_soon(has_left.set)
+        async for part in endless():
+            yield part
+
+    messages = [{"type": "http.request", "body": b""}]
+
+    async def receive():
+        if messages:
+            return messages.pop()
+        await has_left.wait()
+        return {"type": "http.disconnect"}
+
+    async def send(message):
+        has_left.set()
+
+    async with shop.app:
+        scope = {"type": "http", "method": "POST", "path": "/orders/1", "query_string": b"", "headers": []}
+        await shop.app(scope, receive, send)
+        assert (shop.seen, await shop.orders.count()) == (["open"], 1)
+
+
 @pytest.mark.parametrize("is_mounted", [False, True])
 @pytest.mark.parametrize("place", ["application", "outer", "inner", "router", "route", "override", "function"])
 async def test_a_task_finds_its_dependency_open_wherever_that_is_declared(synod_cell, place, is_mounted):

@@ -47,6 +47,8 @@ def gate_task(call: Any) -> Any:
             if watch is not None and watch.pause is not None:
                 await watch.pause()
                 await task()
+            elif watch is not None and response.is_begun and not watch.has_ended:  # the client has left the stream
+                await task()
             else:
                 response.postponed.append(task)
         elif not response.is_withdrawn:

@@ -30,13 +30,25 @@ class Watch:
         status_of: of the framework.
     """
 
-    __slots__ = ("_before", "_is_noting", "_route", "_status_of", "has_begun", "pause", "response", "scope")
+    __slots__ = (
+        "_before",
+        "_is_noting",
+        "_route",
+        "_status_of",
+        "has_begun",
+        "has_ended",
+        "pause",
+        "response",
+        "scope",
+    )
 
     def __init__(self, scope: Scope | None, route: object, status_of: StatusOf) -> None:
         self.response, self._route, self._status_of = current_response(), route, status_of
         self.scope = scope
         self.has_begun = False
         """Whether the view has begun its response."""
+        self.has_ended = False
+        """Whether the view has sent the last part of its response."""
         self.pause: Callable[[], Awaitable[None]] | None = None
         """Waits until the application has returned, if the view has a task of its own."""
         if scope is not None:
@@ -71,7 +83,7 @@ class Watch:
 
     def end(self) -> None:
         """Ignore later exceptions, such as those of background tasks, because the view's response is complete."""
-        self._is_noting = False
+        self._is_noting, self.has_ended = False, True
 
     def __enter__(self) -> None:
         if self._is_noting and self.response is not None:

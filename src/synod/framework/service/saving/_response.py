@@ -52,6 +52,18 @@ def current_response() -> SavingResponse | None:
     return response if response is not None and run is not None and response.run is run else None
 
 
+def _despite_disconnect(held: list[Message]) -> contextlib.AbstractContextManager[object]:
+    """Let the save of a stream finish if its client leaves. Otherwise nobody would know whether its tasks are due.
+
+    Starlette and Litestar then cancel a scope of anyio. synod's own cancellations still pass.
+    """
+    is_stream = len(held) < 2 or held[1].get("more_body")
+    if is_stream and (anyio := sys.modules.get("anyio")) is not None:
+        shield: contextlib.AbstractContextManager[object] = anyio.CancelScope(shield=True)
+        return shield
+    return contextlib.nullcontext()
+
+
 class Deferral(Protocol):
     """Lets a write with `pipelined=True` return before its commit. Its response waits for that commit."""
 
@@ -295,7 +307,8 @@ class SavingResponse:
             self._defer(self.deferral)
         match decision := decide(status, self, has_idempotency_key=self._fingerprint is not None):
             case Decision.SAVE | Decision.SAVE_AND_STORE:
-                await self._commit(held if is_whole else None, is_stored=decision is Decision.SAVE_AND_STORE)
+                with _despite_disconnect(held):
+                    await self._commit(held if is_whole else None, is_stored=decision is Decision.SAVE_AND_STORE)
             case Decision.DISCARD:
                 await self._discard()
             case Decision.DISCARD_AND_STORE:
@@ -305,7 +318,8 @@ class SavingResponse:
                 await self._abort()
                 return
         if self.sql is not None:
-            await self._commit_sql(self.sql)
+            with _despite_disconnect(held):
+                await self._commit_sql(self.sql)
         if self.deferral is not None:
             await self.deferral.respond(partial(self._begin, held))
             return
