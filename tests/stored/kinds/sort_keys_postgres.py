@@ -48,6 +48,10 @@ def create(store):
         for wallet in added:
             await wallets.add(wallet)
 
+    @api.delete("/wallets/{number}")
+    async def delete(number: int):
+        await wallets.delete(number)
+
     @api.post("/pages")
     async def read_page(query: dict):
         page = await wallets.page(**query)
@@ -77,9 +81,14 @@ async def check_exact_queries(http):
     assert await ids(http, opens__gte="08:00Z", order_by="opens") == [2, 1, 0]
     assert await ids(http, opens=None, id__lt=100) == [10]
     assert await ids(http, amount__gt=1, amount__lt="1.1") == [10]
-    assert await ids(http, amount__lte=f"1.4{'9' * 20}") == [0, 10]
-    for suffix, tail, found in [("lt", "1", [0, 1, 10]), ("gte", "1", [2, 3]), ("gt", "", [2, 3])]:
-        assert await ids(http, **{f"amount__{suffix}": f"1.5{'0' * 20}{tail}"}) == found
+    await check_long_bounds(http)
+
+
+async def check_long_bounds(http):
+    """Each bound rounds to the float 1.5."""
+    assert await ids(http, id__lt=10, amount__lte=f"1.4{'9' * 20}") == [0]
+    for suffix, tail, found in [("lt", "1", [0, 1]), ("gte", "1", [2, 3]), ("gt", "", [2, 3])]:
+        assert await ids(http, id__lt=10, **{f"amount__{suffix}": f"1.5{'0' * 20}{tail}"}) == found
 
 
 class Wallets(Kind):
@@ -138,6 +147,12 @@ class SmallTable(Wallets):
                 await check_exact_queries(http)
                 await self.check_cursors_and_unique_values(sample, http)
                 assert await uses_old_indexes() == self.is_large
+                (await http.delete("/wallets/10")).raise_for_status()
+
+            async with serving(create(store)) as http:  # without the long amount, the old index serves that field
+                await check_long_bounds(http)
+                assert await add(http, {"id": 10, "amount": LONG_AMOUNT}) == 200
+                await check_exact_queries(http)
 
                 builder.execute("SELECT pg_advisory_unlock_all()")
                 await wait_for_indexes(store, 2 * INDEXES)
