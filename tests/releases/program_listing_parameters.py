@@ -3,7 +3,6 @@
 A parameter is a list of its name, its position or `null`, and whether it is required.
 """
 
-import annotationlib
 import enum
 import inspect
 import json
@@ -30,10 +29,9 @@ def parameters_of(thing):
         thing = thing.__init__ if inspect.isfunction(thing.__init__) else thing.__new__
     if not inspect.isfunction(getattr(thing, "__func__", thing)):
         return []
-    signature = inspect.signature(thing, annotation_format=annotationlib.Format.FORWARDREF)
     return [
         (parameter.name, None if parameter.kind is parameter.KEYWORD_ONLY else position, is_required(parameter))
-        for position, parameter in enumerate(signature.parameters.values())
+        for position, parameter in enumerate(inspect.signature(thing).parameters.values())
         if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
     ]
 
