@@ -87,7 +87,8 @@ def without_collections() -> Iterator[None]:
 def raised_at(step: int, call: Callable[[], object]) -> bool:
     """Call a function and raise SignalError in it, at a place where a signal handler can raise.
 
-    These places are the start of each Python function, and the return from each C function.
+    These places are the start of each Python function, and the return from each C function. The `__enter__` of a lock is an
+    exception: Python runs no handler before the block has begun, as `tests/dependencies/test_dependencies_python.py` shows.
 
     Args:
         step: the number of the place, counted from 1.
@@ -98,8 +99,10 @@ def raised_at(step: int, call: Callable[[], object]) -> bool:
     """
     steps = 0
 
-    def profile(frame: FrameType, event: str, _arg: object) -> None:
+    def profile(frame: FrameType, event: str, function: object) -> None:
         nonlocal steps
+        if event == "c_return" and function.__name__ == "__enter__":
+            return
         if event in ("call", "c_return") and "weakref" not in frame.f_code.co_filename:
             steps += 1
             if steps == step:

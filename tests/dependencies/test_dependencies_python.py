@@ -1,9 +1,12 @@
 """The private parts of the standard library behave as synod expects."""
 
 import asyncio
+import contextlib
 import gc
+import signal
 import socket
 import ssl
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.pool import ThreadPool
 
@@ -20,6 +23,26 @@ def test_two_jobs_in_a_pool_thread_are_two_callers(kind):
         first, second = pool.map(lambda _: this_caller(), range(2))
     assert first.thread is second.thread
     assert first is not second
+
+
+@pytest.mark.parametrize("make", [threading.Lock, threading.RLock])
+def test_a_signal_handler_that_raises_never_leaves_a_mutex_locked(make):
+    """Ctrl-C or a time limit can come between any two steps of `with mutex:`. Python 3.14 fails this test."""
+
+    def interrupt(*_):
+        raise TimeoutError
+
+    mutex, previous = make(), signal.signal(signal.SIGVTALRM, interrupt)
+    try:
+        for _ in range(100):
+            with contextlib.suppress(TimeoutError):
+                signal.setitimer(signal.ITIMER_VIRTUAL, 0.0001)
+                while True:
+                    with mutex:
+                        pass
+            assert not mutex.locked()
+    finally:
+        signal.signal(signal.SIGVTALRM, previous)
 
 
 @pytest.mark.parametrize("awaited", ["nothing", "future", "gather"])
