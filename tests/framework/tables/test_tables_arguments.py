@@ -39,17 +39,17 @@ class Named(NamedTuple):
     inner: object
 
 
+IN_FROZEN = (Frozen, lambda outer: outer.inner)
 WRAPPERS = [
+    IN_FROZEN,
     (lambda inner: [inner], lambda outer: outer[0]),
     (lambda inner: (inner,), lambda outer: outer[0]),
     (lambda inner: {"inner": inner}, lambda outer: outer["inner"]),
     (lambda inner: frozendict(inner=inner), lambda outer: outer["inner"]),
     (lambda inner: MappingProxyType({"inner": inner}), lambda outer: outer["inner"]),
     (lambda inner: {"inner": inner}.values(), lambda outer: next(iter(outer))),
-    *(
-        (lambda inner, kind=kind: kind(inner=inner), lambda outer: outer.inner)
-        for kind in (Frozen, Named, SimpleNamespace)
-    ),
+    (Named, lambda outer: outer.inner),
+    (lambda inner: SimpleNamespace(inner=inner), lambda outer: outer.inner),
 ]
 HOLDERS = [{"count": 1, "serial": 1}, SimpleNamespace(count=1, serial=1), Options(), Line(count=1, serial=1)]
 
@@ -88,11 +88,13 @@ async def run_randomly(rng, shop, holder, *, is_changed, is_shared, restarts):
         (await shop.table.get(1)).count = members(given)["count"]
 
     await shop.transact(shop.table.put, Order(id=1))
-    is_refused = is_changed and is_shared and restarts and isinstance(holder, Options)
+    # A dict in a dataclass is not copied, and does not show who has changed it.
+    is_in_model = any(wrapper is IN_FROZEN for wrapper in wrappers) and isinstance(holder, dict | SimpleNamespace)
+    is_refused = is_shared and restarts and (is_in_model or (is_changed and isinstance(holder, Options)))
     with pytest.raises(synod.UserError, match="cannot run again") if is_refused else contextlib.nullcontext():
         await shop.restarted(function, argument, restarts=restarts)
     assert (await shop.table.get(1)).count == (0 if is_refused else 1 + is_changed), argument
-    assert members(holder)["count"] == 1 + (is_changed and not is_refused), argument
+    assert members(holder)["count"] == 1 + (is_changed and (is_in_model or not is_refused)), argument
     assert members(holder)["serial"] == 1 + len(attempts), argument
 
 
