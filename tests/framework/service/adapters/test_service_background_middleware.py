@@ -8,6 +8,7 @@ from typing import Annotated
 import httpx
 import pytest
 from fastapi import APIRouter, BackgroundTasks, Depends, FastAPI, Response
+from fastapi.middleware.cors import CORSMiddleware
 from fastapi.responses import StreamingResponse
 from starlette.applications import Starlette
 from starlette.background import BackgroundTask
@@ -311,7 +312,27 @@ async def test_a_task_finds_its_dependency_open_wherever_that_is_declared(synod_
     assert (await shop.post("/shop/v1/orders/1"), shop.seen) == (200, ["open"])
 
 
-async def test_a_view_without_tasks_runs_in_the_asyncio_task_of_its_middleware(synod_cell):
+@pytest.mark.parametrize("inner", [[], [CORSMiddleware]], ids=["alone", "cors"])
+@pytest.mark.parametrize("is_renewed", [False, True])
+async def test_the_task_of_a_views_own_response_finds_its_dependency_open(synod_cell, inner, is_renewed):
+    shop = Shop(api := FastAPI(), *inner)
+
+    @api.middleware("http")
+    async def log(request, call_next):
+        response = await call_next(request)
+        return Response(await read(response)) if is_renewed else response
+
+    @api.post("/orders/{number}")
+    async def order(number: int, connection: Connection):
+        await shop.change()
+        return Response(background=BackgroundTask(shop.mail, connection))
+
+    synod_cell.restart_transactions()
+    assert (await shop.post(), shop.seen) == (200, ["open"])
+
+
+@pytest.mark.parametrize("has_outer", [False, True])
+async def test_a_view_without_tasks_runs_in_the_asyncio_task_of_its_middleware(synod_cell, has_outer):
     """SQLAlchemy's `async_scoped_session` can give each asyncio task its own session."""
     tasks, router = set(), APIRouter()
 
@@ -325,6 +346,8 @@ async def test_a_view_without_tasks_runs_in_the_asyncio_task_of_its_middleware(s
         tasks.add(asyncio.current_task())
 
     shop = Shop(api := FastAPI(), noting)
+    if has_outer:
+        api.middleware("http")(lambda request, call_next: call_next(request))
     api.include_router(router, prefix="/notifying", dependencies=[Depends(shop.notifier())])
     api.include_router(router)
     assert (await shop.post(), len(tasks)) == (200, 1)
