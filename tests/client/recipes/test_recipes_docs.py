@@ -5,7 +5,7 @@ from typing import Any
 
 import httpx2
 
-import synod
+import synod.client.recipes
 from _docs import blocks, example, page
 
 
@@ -14,9 +14,7 @@ def test_every_recipe_has_its_section():
     locks = {"Lock": "cell.lock(", "Election": "cell.elect("}
     guards = {"SqliteGuard", "TokenGuard", "StaleToken"}
     public = {
-        name
-        for name, package in synod._PACKAGES.items()
-        if package == "client.recipes" and not name.startswith("Blocking")
+        name for name in synod.__all__ if name in synod.client.recipes.__all__ and not name.startswith("Blocking")
     }
     for call in locks.values():
         assert call in "".join(blocks("python", page("guide/locks")))
