@@ -75,11 +75,11 @@ async def count():
 """
 
 
-@pytest.fixture
-def shop(monkeypatch):
+@pytest.fixture(params=["", "from __future__ import annotations"], ids=["deferred", "as text"])
+def shop(monkeypatch, request):
     module = ModuleType("deferred_shop")
     monkeypatch.setitem(sys.modules, module.__name__, module)
-    exec(PROGRAM, vars(module))
+    exec(request.param + PROGRAM, vars(module))
     return module
 
 
