@@ -10,6 +10,7 @@
 - `journal` gives log lines their priority in systemd's journal, and `log_writer` writes them without blocking.
 - `resolver` looks up host names, and remembers their addresses.
 - `libraries` and `uvicorn_internals` check the undocumented parts of other libraries that synod uses.
+- `imports` calls a function when the program imports a library.
 - `annotations` reads signatures and annotations, which Python evaluates late.
 - `background` logs the failures of tasks that nobody awaits.
 - `thread_pools` patches the standard library's pools, so that locks and transactions reach their jobs.
