@@ -1,6 +1,6 @@
 """uvicorn's HTTP protocol with limits, for all of synod's servers: a replica, and a service's public and internal ports.
 
-uvicorn's fast parser collects a header of any length, and copies it again for each part that arrives. A header of some
+Before uvicorn 1.0, its fast parser collects a header of any length, and copies it again for each part that arrives. A header of some
 megabytes thus blocks the event loop for seconds, which costs a replica its leadership and an instance its locks. uvicorn also
 queues any number of pipelined requests, and waits for the end of the headers forever.
 """
@@ -91,6 +91,9 @@ class LimitedProtocol(HttpToolsProtocol):
         size = self._read_bytes = len(data)
         self._held_bytes += size
         self._head_bytes_bound += size
+        self.incomplete_size = (
+            -size
+        )  # uvicorn 1.0 adds the size, and would refuse unfinished headers from 64 KiB with 400
         super().data_received(data)
         if self._held_bytes > self.head_bytes_max:
             self._refuse_head()
