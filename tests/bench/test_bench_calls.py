@@ -23,14 +23,18 @@ def test_a_local_write_makes_few_calls(synod_cell: CellFixture, write, calls_max
 
 
 @pytest.mark.parametrize(
-    ("write", "calls_max"), [(TRANSFER, 603), (IDEMPOTENT_TRANSFER, 743)], ids=["plain", "idempotent"]
+    ("write", "has_django", "calls_max"),
+    [(TRANSFER, False, 603), (IDEMPOTENT_TRANSFER, False, 743), (TRANSFER, True, 629)],
+    ids=["plain", "idempotent", "django installed"],
 )
-def test_a_transfer_between_two_records_stays_within_its_budget(synod_cell: CellFixture, write, calls_max):
+def test_a_transfer_between_two_records_stays_within_its_budget(synod_cell: CellFixture, write, has_django, calls_max):
     """The count includes the commit and the cell's client. The budget allows a few calls of background work.
 
-    It is taken in a new process, because the client makes more calls once another test has imported OpenTelemetry.
+    It is taken in a new process, because the client makes more calls once another test has imported OpenTelemetry. Where Django is
+    installed, each attempt is ready to hold its SQL, because the attempt may import Django.
     """
-    script = (
+    script = "" if has_django else "import sys; sys.modules['django'] = None;"
+    script += (
         "import asyncio; from bench._service_calls import Write, calls_of;"
         f"print(asyncio.run(calls_of({write!r}, {synod_cell.hosts!r})).service.total())"
     )
