@@ -35,13 +35,13 @@ def test_a_marked_function_stays_a_function():
     assert not jobs_of([synod.every(5)(lambda size=100: None)])[0].takes_run
 
 
-def test_a_job_that_a_module_imports_lazily_is_found():
+def test_a_job_that_a_module_imports_lazily_is_found(caplog):
     module = types.ModuleType("shop.jobs")
     exec(f"lazy from {__name__} import report", vars(module))
     assert [job.function for job in jobs_of([module])] == [report]
-    exec("lazy from no_such_module import cleanup", vars(module))
-    with pytest.raises(UserError, match=r"cannot tell whether shop\.jobs\.cleanup is a job"):
-        jobs_of([module])
+    exec("lazy from no_such_module import cleanup", vars(module))  # as for an optional library, or a circle
+    assert [job.function for job in jobs_of([module])] == [report]
+    assert "shop.jobs.cleanup is not taken as a job" in caplog.text
 
 
 def test_a_module_stands_for_everything_callable_that_is_marked_in_it():
