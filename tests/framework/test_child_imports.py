@@ -146,6 +146,53 @@ def test_the_module_of_a_task_starts_no_worker(program):
         assert [program.result("executor"), program.result("Pool"), *program.events()] == [9, 9, "worker"]
 
 
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_a_module_that_a_running_task_imports_starts_no_worker(program, method):
+    shared = """
+        import os, synod
+        system = synod.DistributedSystem(["a", "b", "c"], namespace=os.environ["NAMESPACE"], handler=lambda *_: 0)
+    """
+    (program.directory / "shared.py").write_text(textwrap.dedent(shared))
+    code = """
+        lazy import shared
+
+        def multiply(n):
+            return shared.system.update("factor", lambda _: n) * n
+
+        if __name__ == "__main__":
+            with synod.DistributedSystem(**OPTIONS, handler=square) as system:
+                system.serve_forever()
+    """
+    with program.running(code, method):
+        assert [program.result("executor"), program.result("Pool"), *program.events()] == [9, 9, "worker"]
+
+
+def test_a_child_with_a_target_of_its_own_serves_after_its_import(program):
+    """That is how `uvicorn.run` starts its workers, which never call `serve_forever`."""
+    code = """
+        system = synod.DistributedSystem(**OPTIONS, handler=square)
+
+        @synod.leader(name="lead")
+        async def lead():
+            record(multiprocessing.current_process().name)
+            await asyncio.Event().wait()
+
+        jobs = synod.Jobs(OPTIONS["namespace"], lead)
+        if __name__ != "__main__" and multiprocessing.current_process().name == "child":
+            jobs.__enter__()
+
+        def wait():
+            threading.Event().wait()
+
+        if __name__ == "__main__":
+            system.close()
+            context.Process(target=wait, name="child").start()
+            wait()
+    """
+    with program.running(code, "spawn"):
+        assert (sorted(program.events(3)), program.result("executor")) == (["child", "worker", "worker"], 9)
+
+
 @both_methods
 def test_a_child_serves_once_it_asks_to(program, method):
     code = """

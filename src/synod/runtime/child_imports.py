@@ -1,7 +1,8 @@
 """Keeps a helper process of `multiprocessing` from serving, when it runs a module of the program again.
 
-Under forkserver and spawn, each child imports the main module, and the modules of the functions that it is sent. A worker that
-started there would take requests, and one that served forever would never run the task that its parent waits for.
+Under forkserver and spawn, each child imports the main module, and the module of its target. A pool's process also imports
+whatever its tasks need. A worker that started there would take requests, and one that served forever would never run the task that
+its parent waits for.
 
     during such an import    what happens
     -----------------------  ------------------------------------------------------------------------------
@@ -9,11 +10,12 @@ started there would take requests, and one that served forever would never run t
     the import stays there   `limit_import` ends the process, which fails the parent's task
     a call would serve       `refuse_in_child_import` raises an error that names the guard
 
-A child that has finished its imports may serve like any other process.
+After the import, a child with a target of the program's own starts what was held back, like uvicorn's workers. A pool's process and
+the fork server never do.
 """
 
+import asyncio
 import inspect
-import itertools
 import logging
 import os
 import sys
@@ -28,24 +30,49 @@ from synod.base import UserError
 IMPORT_S_MAX: Final = 20.0
 """How long such an import may continue with a worker or jobs held back. Imports of large libraries take a few seconds."""
 
+_POLL_S: Final = 0.02
+
 _IMPORT_MACHINERY: Final = ("runpy", "importlib", "_frozen_importlib")
+_STARTERS: Final = ("multiprocessing.spawn", "multiprocessing.forkserver")
+_POOLS: Final = ("concurrent.futures.process", "multiprocessing.pool")
 
 _log = logging.getLogger("synod.service")
 
 
 def is_child_import() -> bool:
-    """Whether `multiprocessing` is importing a module of the program in a child. Any thread may ask."""
+    """Whether a module is being imported to start a child of `multiprocessing`, or in a pool's process. Any thread may ask."""
     if "multiprocessing" not in sys.modules:
         return False
-    importers = {"multiprocessing.spawn", "multiprocessing.forkserver"}
-    if multiprocessing.parent_process() is not None:
-        importers.add("multiprocessing.queues")  # it unpickles the tasks of a pool
+    importers = _STARTERS + _POOLS if _is_in_pool() else _STARTERS
+    is_importing = False
+    for module in _running_modules():
+        if module in importers:
+            return is_importing
+        if module == "multiprocessing.process":  # it calls the child's target; further frames started the child
+            break
+        is_importing = is_importing or module.startswith(_IMPORT_MACHINERY)
+    return False
+
+
+async def may_serve_after_import() -> bool:
+    """Wait until this child runs its target. Return False in a pool's process, and in the fork server, which has no target."""
+    while multiprocessing.parent_process() is None:  # a child gets its target and its parent after the imports
+        if not is_child_import() and "multiprocessing.spawn" not in _running_modules():
+            return False
+        await asyncio.sleep(_POLL_S)
+    return not _is_in_pool()
+
+
+def _is_in_pool() -> bool:
+    target = getattr(multiprocessing.current_process(), "_target", None)
+    return getattr(target, "__module__", None) in _POOLS
+
+
+def _running_modules() -> list[str]:
+    """Return the modules of the main thread's frames, from the innermost."""
     frames = sys._current_frames()  # noqa: SLF001 -- documented
     innermost = frames.get(threading.main_thread().ident or 0) or inspect.currentframe()  # gevent has other IDs
-    modules = [str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_stack(innermost)]
-    return any(
-        caller in importers and called.startswith(_IMPORT_MACHINERY) for called, caller in itertools.pairwise(modules)
-    )
+    return [str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_stack(innermost)]
 
 
 def refuse_in_child_import(action: str) -> None:
