@@ -304,6 +304,7 @@ async def test_a_view_that_middleware_overtakes_saves_nothing(kind, caplog):
 
     async with (bank := Bank(kind, api)).serving() as client:
         assert ((await client.post("/items/a")).text, await bank.values("a")) == ("too slow", [0])
+    assert answered.is_set(), "the task of the middleware's own response must run"
     assert "answered by middleware while its view was running" in caplog.text
 
 

@@ -43,7 +43,7 @@ def gate_task(call: Any) -> Any:
         elif response is None or (watch is not None and watch.is_inside_view):  # the view itself awaits it
             await confirmed(target)
         elif not response.has_ended and response.postponed is not None:
-            task = partial(_run_if_saved, response, copy_context(), partial(confirmed, target))
+            task = partial(_run_if_saved, response, watch, copy_context(), partial(confirmed, target))
             if watch is not None and watch.pause is not None:
                 await watch.pause()
                 await task()
@@ -51,16 +51,16 @@ def gate_task(call: Any) -> Any:
                 await task()
             else:
                 response.postponed.append(task)
-        elif not response.is_withdrawn:
+        elif not response.is_withdrawn(is_of_view=watch is not None):
             await confirmed(target)
 
     return gated
 
 
 async def _run_if_saved(
-    response: SavingResponse, context: Context, task: Callable[[], Coroutine[Any, Any, None]]
+    response: SavingResponse, watch: Watch | None, context: Context, task: Callable[[], Coroutine[Any, Any, None]]
 ) -> None:
-    if response.is_final:
+    if response.is_accepted and not response.is_withdrawn(is_of_view=watch is not None):
         await asyncio.create_task(task(), context=context)
 
 
@@ -129,13 +129,13 @@ def gate_callback(callback: Callable[[], object]) -> Callable[[], object]:
         return callback
 
     async def later(variables: Context) -> None:
-        if response.is_final:
+        if response.is_accepted and not response.is_withdrawn(is_of_view=True):
             await asyncio.to_thread(variables.run, callback)
 
     def gated() -> None:
         if not response.has_ended and response.postponed is not None:
             response.postponed.append(partial(later, copy_context()))
-        elif not response.is_withdrawn:
+        elif not response.is_withdrawn(is_of_view=True):
             callback()
 
     return gated

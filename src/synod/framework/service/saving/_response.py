@@ -97,6 +97,7 @@ class SavingResponse:
     __slots__ = (
         "_calls",
         "_fingerprint",
+        "_has_dropped_changes",
         "_held",
         "_is_overruled",
         "_is_overtaken",
@@ -152,6 +153,7 @@ class SavingResponse:
         self.has_ended = False
         """Whether the last part of the response has arrived and is saved, or the response is aborted."""
         self._is_overruled = False
+        self._has_dropped_changes = False
         self._is_overtaken = False  # whether middleware has responded while the view was running
         self.is_call = calls is not None and run is not None and run.is_call
         self.is_transaction_result = False
@@ -200,16 +202,18 @@ class SavingResponse:
         return self.saves.is_saved or has_effects or (self.run is None and Effects.current().may_be_applied)
 
     @property
-    def is_withdrawn(self) -> bool:
-        """Whether the view's response does not stand, so that its background tasks must not run."""
-        is_restarted = self.attempt is not None and self.attempt.progress.restart_reason is not None
-        is_too_late = self._is_overtaken and self.has_changes
-        return self.is_aborted or self._is_overruled or is_restarted or is_too_late
+    def is_accepted(self) -> bool:
+        """Whether a response has been accepted. In a pipeline, it has ended before it begins."""
+        return self.is_begun or self.has_ended
 
-    @property
-    def is_final(self) -> bool:
-        """Whether a response has been accepted, and stands. In a pipeline, it has ended before it begins."""
-        return (self.is_begun or self.has_ended) and not self.is_withdrawn
+    def is_withdrawn(self, *, is_of_view: bool) -> bool:
+        """Return whether a response does not stand, so that its background tasks must not run.
+
+        Middleware that has overtaken a view keeps the tasks of its own response.
+        """
+        is_restarted = self.attempt is not None and self.attempt.progress.restart_reason is not None
+        is_too_late = is_of_view and self._is_overtaken and (self.has_changes or self._has_dropped_changes)
+        return self.is_aborted or self._is_overruled or is_restarted or is_too_late
 
     async def run_postponed(self) -> None:
         """Run the tasks that have waited for the application to return."""
@@ -439,7 +443,8 @@ class SavingResponse:
         """Roll back for an error response of the application, and then save what outlives it, such as Django's session."""
         transaction = None if self.attempt is None else self.attempt.transaction
         steps = [] if transaction is None else transaction.after_error_response
-        self._is_overruled = (0 < self.view_status < 400 or self._is_overtaken) and self.has_changes
+        self._has_dropped_changes = self.has_changes
+        self._is_overruled = 0 < self.view_status < 400 and self.has_changes
         await self._roll_back()
         try:
             for step in steps:
