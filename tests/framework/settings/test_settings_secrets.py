@@ -281,3 +281,15 @@ async def test_an_instance_that_may_only_read_names_the_reset_that_erases_a_secr
                 assert await stored_in(cell) == []
         finally:
             await admin.delete(PATH, recursive=True)
+
+
+type Hidden[T = SecretStr] = T | None
+
+
+async def test_a_secret_behind_the_default_of_a_generic_alias_is_not_published(cell):
+    class Mail(BaseModel):
+        password: Hidden = None
+
+    async with Settings(Mail, PATH, cell=cell) as settings:
+        with pytest.raises(UserError, match="password is a secret"):
+            await settings.change({"password": SECRET}, why="a test")

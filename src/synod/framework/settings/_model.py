@@ -16,6 +16,7 @@ from typing import Any, Final
 from synod.base import UserError, read_json
 from synod.formats.settings import paths
 from synod.framework.conversion import class_fields
+from synod.runtime.annotations import aliased_types
 
 from ._defaults import GeneratedDefaults, restore
 from ._description import describe
@@ -236,11 +237,6 @@ def _said(kind: object) -> str:
     return kind.__name__ if isinstance(kind, type) and not typing.get_args(kind) else str(kind).replace("typing.", "")
 
 
-def _named(kind: object) -> tuple[object, ...]:
-    """Return the type that a `NewType` or a `type` statement gives another name; none for other types."""
-    return tuple(getattr(kind, name) for name in ("__supertype__", "__value__") if hasattr(kind, name))
-
-
 def _options(kind: object) -> tuple[object, ...]:
     """Return the types of a union, or the type itself."""
     is_union = typing.get_origin(kind) in (typing.Union, types.UnionType)
@@ -263,7 +259,7 @@ def _has_secret(kind: object, above: tuple[object, ...] = ()) -> bool:
     """Whether a type is a secret, or has one inside: in a list, or as a field of another model."""
     if is_secret(typing.get_origin(kind) or kind):
         return True
-    inner = (*typing.get_args(kind), *_inside(kind), *_named(kind))
+    inner = (*typing.get_args(kind), *_inside(kind), *aliased_types(kind))
     return any(_has_secret(one, (*above, kind)) for one in inner if one not in above and one is not kind)
 
 
@@ -280,7 +276,7 @@ def _is_only_text(kind: object) -> bool:
         return _is_only_text(inner[0])
     if origin in (typing.Union, types.UnionType):
         return all(_is_only_text(one) for one in inner if one is not type(None))
-    return kind is str or (is_secret(kind) and not _inside(kind)) or any(map(_is_only_text, _named(kind)))
+    return kind is str or (is_secret(kind) and not _inside(kind)) or any(map(_is_only_text, aliased_types(kind)))
 
 
 def _is_plain(kind: object) -> bool:
