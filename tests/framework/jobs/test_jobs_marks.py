@@ -35,11 +35,13 @@ def test_a_marked_function_stays_a_function():
     assert not jobs_of([synod.every(5)(lambda size=100: None)])[0].takes_run
 
 
-def test_a_job_that_a_module_imports_lazily_is_found(caplog):
+def test_a_job_that_a_module_imports_lazily_is_found(caplog, tmp_path, monkeypatch):
     module = types.ModuleType("shop.jobs")
     exec(f"lazy from {__name__} import report", vars(module))
     assert [job.function for job in jobs_of([module])] == [report]
-    exec("lazy from no_such_module import cleanup", vars(module))  # as for an optional library, or a circle
+    (tmp_path / "early_models.py").write_text("raise RuntimeError('the apps are not loaded yet')")
+    monkeypatch.syspath_prepend(tmp_path)
+    exec("lazy from no_such_module import cleanup; lazy from early_models import User", vars(module))
     assert [job.function for job in jobs_of([module])] == [report]
     assert "shop.jobs.cleanup is not taken as a job" in caplog.text
 
