@@ -167,30 +167,24 @@ def test_a_module_that_a_running_task_imports_starts_no_worker(program, method):
         assert [program.result("executor"), program.result("Pool"), *program.events()] == [9, 9, "worker"]
 
 
-def test_a_child_with_a_target_of_its_own_serves_after_its_import(program):
-    """That is how `uvicorn.run` starts its workers, which never call `serve_forever`."""
+@both_methods
+def test_a_helper_process_and_a_manager_take_no_requests(program, method):
     code = """
-        system = synod.DistributedSystem(**OPTIONS, handler=square)
+        system = synod.DistributedSystem(**OPTIONS, handler=lambda *_: multiprocessing.current_process().name)
 
-        @synod.leader(name="lead")
-        async def lead():
-            record(multiprocessing.current_process().name)
-            await asyncio.Event().wait()
-
-        jobs = synod.Jobs(OPTIONS["namespace"], lead)
-        if __name__ != "__main__" and multiprocessing.current_process().name == "child":
-            jobs.__enter__()
-
-        def wait():
+        def help_parent():
+            record("helper")
             threading.Event().wait()
 
         if __name__ == "__main__":
-            system.close()
-            context.Process(target=wait, name="child").start()
-            wait()
+            with context.Manager():
+                context.Process(target=help_parent).start()
+                system.serve_forever()
     """
-    with program.running(code, "spawn"):
-        assert (sorted(program.events(3)), program.result("executor")) == (["child", "worker", "worker"], 9)
+    with program.running(code, method):
+        program.events(2)
+        assert {program.result("executor") for _ in range(6)} == {"MainProcess"}
+        assert program.events() == ["worker", "helper"]
 
 
 @both_methods

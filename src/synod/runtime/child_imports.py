@@ -10,11 +10,10 @@ its parent waits for.
     the import stays there   `limit_import` ends the process, which fails the parent's task
     a call would serve       `refuse_in_child_import` raises an error that names the guard
 
-After the import, a child with a target of the program's own starts what was held back, like uvicorn's workers. A pool's process and
-the fork server never do.
+What was held back never starts by itself, because nothing tells a handler's helper from a child that is meant to serve. Such a child
+calls `serve_forever`, or opens its system after the import.
 """
 
-import asyncio
 import inspect
 import logging
 import os
@@ -30,8 +29,6 @@ from synod.base import UserError
 IMPORT_S_MAX: Final = 20.0
 """How long such an import may continue with a worker or jobs held back. Imports of large libraries take a few seconds."""
 
-_POLL_S: Final = 0.02
-
 _IMPORT_MACHINERY: Final = ("runpy", "importlib", "_frozen_importlib")
 _STARTERS: Final = ("multiprocessing.spawn", "multiprocessing.forkserver")
 _POOLS: Final = ("concurrent.futures.process", "multiprocessing.pool")
@@ -43,7 +40,7 @@ def is_child_import() -> bool:
     """Whether a module is being imported to start a child of `multiprocessing`, or in a pool's process. Any thread may ask."""
     if "multiprocessing" not in sys.modules:
         return False
-    importers = _STARTERS + _POOLS if _is_in_pool() else _STARTERS
+    importers = _STARTERS if multiprocessing.parent_process() is None else _STARTERS + _POOLS
     is_importing = False
     for module in _running_modules():
         if module in importers:
@@ -52,20 +49,6 @@ def is_child_import() -> bool:
             break
         is_importing = is_importing or module.startswith(_IMPORT_MACHINERY)
     return False
-
-
-async def may_serve_after_import() -> bool:
-    """Wait until this child runs its target. Return False in a pool's process, and in the fork server, which has no target."""
-    while multiprocessing.parent_process() is None:  # a child gets its target and its parent after the imports
-        if not is_child_import() and "multiprocessing.spawn" not in _running_modules():
-            return False
-        await asyncio.sleep(_POLL_S)
-    return not _is_in_pool()
-
-
-def _is_in_pool() -> bool:
-    target = getattr(multiprocessing.current_process(), "_target", None)
-    return getattr(target, "__module__", None) in _POOLS
 
 
 def _running_modules() -> list[str]:
