@@ -854,7 +854,9 @@ def test_a_block_whose_end_a_signal_handler_interrupts_gives_back_its_item_or_pl
 # tuple, whose code has no built-ins.
 @pytest.mark.sampled(every=2)
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.filterwarnings("ignore:Exception ignored while finalizing coroutine:pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.filterwarnings(
+    "ignore:Exception ignored while finalizing coroutine:pytest.PytestUnraisableExceptionWarning"
+)
 @pytest.mark.parametrize("call", [lambda cell: cell.exists("/"), synod.BlockingCell.close], ids=["a read", "close"])
 def test_a_signal_handler_may_close_the_client_that_it_interrupts(local_hosts, root, call):
     """At any step the session ends at once, and the handler's exception is raised."""
