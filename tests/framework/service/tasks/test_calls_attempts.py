@@ -9,6 +9,7 @@ import threading
 import pytest
 
 import synod
+from _waiting import wait_until
 from framework.service.tasks.calls_world import LATER_S, World
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, needing, options
@@ -105,6 +106,31 @@ async def test_a_call_that_has_used_its_attempts_waits_for_an_operator(options, 
             assert (call.is_set_aside, call.fields().error, len(runs)) == (True, "ValueError: no", total)
             assert f"{call.id} to 'fail/a' was set aside" in caplog.text
             await retry_call(world.outbox.calls, call.id)
+
+
+@in_both_stores
+async def test_run_calls_reports_a_call_that_was_set_aside_in_the_background(options):
+    """It does so once, and again if an operator's retry has failed too."""
+    world = World(**options)
+
+    @world.app.writes(key="/k/{k}", attempts=1)
+    async def fail(k):
+        raise ValueError("no: never")
+
+    async def is_set_aside():
+        return [call.is_set_aside for call in await world.pending()] == [True]
+
+    async with world.running():
+        await send(world, fail, "a", delay=0)
+        for _ in range(2):
+            await wait_until(is_set_aside, "the call to be set aside")
+            with pytest.raises(CallFailed, match="fail/a was set aside") as raised:
+                await world.app.run_calls()
+            assert (raised.value.kind, raised.value.text) == ("ValueError", "no: never")
+            assert await world.app.run_calls() == 0
+            [call] = await world.pending()
+            await retry_call(world.outbox.calls, call.id)
+            world.outbox.scan_soon()
 
 
 @pytest.mark.parametrize("atomic", [False, True])

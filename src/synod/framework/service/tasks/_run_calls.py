@@ -4,12 +4,14 @@ Calls run in rounds, in the order of an imagined time. A call that appears durin
 a function that sends itself every minute runs five times in 300 seconds.
 """
 
+from itertools import batched
 from typing import Final, NamedTuple
 
 from synod.base import SynodError, UserError
 from synod.client._internal import rng_here
 from synod.formats.state import SET_ASIDE_MS, StoredCall
 
+from ._call_result import CallFailed
 from ._outbox import PAGE_CALLS, Outbox
 
 ATTEMPTS: Final = 3
@@ -25,8 +27,12 @@ class _Planned(NamedTuple):
     call: StoredCall
 
 
-async def run_calls(outbox: Outbox, within_s: float) -> int:
-    """Run the calls that are due within so many seconds, and return their number."""
+async def run_calls(outbox: Outbox, within_s: float, reported: set[StoredCall]) -> int:
+    """Run the calls that are due within so many seconds, and return their number.
+
+    A call may have been set aside in the background, so that raises an error too. It does so once: this function adds the call to
+    `reported`.
+    """
     plan: dict[str, _Planned] = {}
     errors: dict[str, SynodError] = {}
     count = after_ms = depth = empty_rounds = 0
@@ -50,9 +56,31 @@ async def run_calls(outbox: Outbox, within_s: float) -> int:
                 if (error := await _attempt(outbox, each.call)) is not None:
                     errors[each.call.id] = error
             count += len(due)
+        await outbox.calls.catch_up()
+        set_aside = await _read(outbox, [name for name in await outbox.calls.names() if StoredCall(name).is_set_aside])
+    for call in set_aside:
+        if call not in reported:
+            reported.add(call)
+            errors.setdefault(call.id, _error_of(call))
     if errors:
-        raise next(iter(errors.values()))
+        first, *others = errors.values()
+        if others:
+            first.add_note(f"Other calls that have failed: {len(others):,}. The first of them: {others[0]}")
+        raise first
     return count
+
+
+def _error_of(call: StoredCall) -> CallFailed:
+    """Return the error of a call that was set aside."""
+    fields = call.fields()
+    kind, _, text = (stored := fields.error if fields else "").partition(": ")
+    error = CallFailed(kind, text) if kind.isidentifier() else CallFailed(SynodError.__name__, stored)
+    error.add_note(f"The task call to {fields.to if fields else call.id} was set aside.")
+    return error
+
+
+async def _read(outbox: Outbox, names: list[str]) -> list[StoredCall]:
+    return [call for page in batched(names, PAGE_CALLS, strict=False) for call in await outbox.calls.read(page)]
 
 
 async def _updated(outbox: Outbox, plan: dict[str, _Planned], *, after_ms: int, depth: int) -> dict[str, _Planned]:
@@ -61,11 +89,10 @@ async def _updated(outbox: Outbox, plan: dict[str, _Planned], *, after_ms: int, 
     names = await outbox.calls.names(before_ms=SET_ASIDE_MS)
     new = [name for name in names if name not in plan]
     plan = {name: plan[name] for name in names if name in plan}
-    for first in range(0, len(new), PAGE_CALLS):
-        for call in await outbox.calls.read(new[first : first + PAGE_CALLS]):
-            fields = call.fields()
-            is_due = (fields and fields.failures) or call.due_ms <= outbox.clock.wall_ms()
-            plan[call.name] = _Planned(after_ms + (0 if is_due else call.due_ms - now_ms), depth, call)
+    for call in await _read(outbox, new):
+        fields = call.fields()
+        is_due = (fields and fields.failures) or call.due_ms <= outbox.clock.wall_ms()
+        plan[call.name] = _Planned(after_ms + (0 if is_due else call.due_ms - now_ms), depth, call)
     return plan
 
 
