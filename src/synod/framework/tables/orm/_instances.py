@@ -6,44 +6,41 @@ again with the same arguments. But a rollback does not change Python objects:
     account.balance -= 10
     account.save()
 
-The second attempt would start with the reduced balance, and charge the account twice. So `Instances` takes a snapshot of each
-instance before an attempt, and restores the snapshots after a lost one.
+The second attempt would start with the reduced balance, and charge the account twice. So a snapshot is taken before each attempt,
+and restored after a lost one. It includes Django's caches: what the lost attempt has loaded into them, such as `order.customer` or
+the rows of a queryset, is forgotten, and the next attempt loads it again. An instance is restored even if it was not saved,
+because the next attempt or the caller may save it.
 """
 
 import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from synod.framework.tables.snapshots import Snapshot
 
 
 class Instances:
-    """Snapshots of the model instances among some values, and of the related instances that they have loaded."""
+    """A snapshot of the model instances and querysets among some values, and of all that they have loaded."""
 
-    def __init__(self, values: Iterable[object]) -> None:
-        # The name of the table and the snapshot, by `id(instance)`.
-        self._snapshots: dict[int, tuple[str, Snapshot]] = {}
-        django_models = sys.modules.get("django.db.models")
-        if django_models is None:  # the program does not use Django's ORM
+    def __init__(self, values: Iterable[Any]) -> None:
+        self._snapshot = snapshot = Snapshot((), with_others=True)
+        if (models := sys.modules.get("django.db.models")) is None:  # the program does not use Django's ORM
             return
-        unvisited: list[Any] = list(values)
-        while unvisited:
-            value = unvisited.pop()
-            # `isinstance` would make a lazy object, such as `request.user`, load itself.
-            if not issubclass(type(value), django_models.Model) or id(value) in self._snapshots:
-                continue
-            table = value._meta.db_table  # noqa: SLF001 -- Django documents it
-            # The state says whether the instance has a row yet, and caches related instances such as `order.customer`.
-            state = value._state  # noqa: SLF001 -- Django documents it
-            snapshot = Snapshot([value, state], with_others=True)  # by default, it skips objects of ordinary classes
-            self._snapshots[id(value)] = (table, snapshot)
-            unvisited.extend(state.fields_cache.values())
+        classes = (
+            models.Model,
+            models.QuerySet,
+            models.query.RawQuerySet,
+            models.Manager,  # such as `order.lines`
+            sys.modules["django.utils.functional"].SimpleLazyObject,  # such as `request.user`
+        )
+        # `isinstance` would make a lazy object load itself.
+        while found := [value for value in values if issubclass(type(value), classes)]:
+            # The state says whether an instance has a row yet, and caches related instances.
+            states = [value._state for value in found if issubclass(type(value), models.Model)]  # noqa: SLF001 -- documented
+            known = len(snapshot.others)
+            snapshot.add(found + states, with_others=True, objects_max=None)
+            values = [value for value in snapshot.others[known:] if id(value) not in snapshot.objects]
 
-    def restore(self, tables: Collection[str | None]) -> None:
-        """Restore the instances of the tables that a lost attempt has written.
-
-        The other instances stay as they are, because their changes may come from other code that shares them.
-        """
-        for table, snapshot in self._snapshots.values():
-            if table in tables:
-                snapshot.restore()
+    def restore(self) -> None:
+        """Undo the changes of a lost attempt."""
+        self._snapshot.restore()
