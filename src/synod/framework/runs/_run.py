@@ -133,7 +133,7 @@ class Run:
         self.calls: list[str] = []
         """The keyed functions that the request has called, except for calls that were certainly not applied."""
         self.has_sent_write = False
-        """Whether the request has sent a write through `Transport`."""
+        """Whether the request has sent a write through `Transport`, or made one that `before_effect` has noted."""
         self.has_used_state = False
         """Whether the request has used its state or sent a call. With `fenced=True`, that counts as a checked write."""
         self.root: Run | None = None

@@ -21,7 +21,7 @@ from .adapters import adapt
 from .instance import InstanceSettings
 from .keys import KeyedInstance
 from .routes import Keyed
-from .transactions import adapt_thread_pools
+from .transactions import adapt_thread_pools, guard_sqlalchemy
 
 
 class InstanceMaker:
@@ -121,6 +121,7 @@ def _adapt_frameworks(state: ServiceState) -> None:
     if state.is_atomic or state.has_tables:
         adapt("atomic", "orm")
         adapt_thread_pools()
+        guard_sqlalchemy()
     if state.has_state or is_at_edge():
         adapt("errors")
     if state.specs or state.has_tables:

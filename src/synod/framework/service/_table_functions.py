@@ -102,8 +102,8 @@ class TransactionFunction[**P, R_co](Protocol):
           again with the new contents.
         - Once an object has been an argument, its class reports assignments to synod, which takes about a microsecond each.
 
-        If you pass just a part of a loaded record, or pass it inside an object of an ordinary class, a change to it counts as
-        a change outside a transaction. A joined call checks only the records that it gets directly.
+        A record that was loaded before the transaction is read-only, also as an argument. An object that the function has
+        passed to `add` or `put` becomes read-only with the commit.
 
         If a joined call fails after concurrent code has used a table or assigned a field, the whole transaction fails. If that
         code has only changed a list, dict or set in a record, its change is undone too.

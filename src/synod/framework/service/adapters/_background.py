@@ -34,6 +34,8 @@ def gate_task(call: Any) -> Any:
     async def confirmed(target: object) -> None:
         if (gate := current_gate()) is not None:
             await gate.confirm()
+        if (response := current_response()) is not None:
+            response.before_background_task()
         await call(target)
 
     async def gated(target: object) -> None:
@@ -130,12 +132,14 @@ def gate_callback(callback: Callable[[], object]) -> Callable[[], object]:
 
     async def later(variables: Context) -> None:
         if response.is_accepted and not response.is_withdrawn(is_of_view=True):
+            response.before_background_task()
             await asyncio.to_thread(variables.run, callback)
 
     def gated() -> None:
         if not response.has_ended and response.postponed is not None:
             response.postponed.append(partial(later, copy_context()))
         elif not response.is_withdrawn(is_of_view=True):
+            response.before_background_task()
             callback()
 
     return gated

@@ -14,6 +14,7 @@ from typing import Final
 
 from synod.base import OutcomeUnknown
 from synod.client import Unavailable
+from synod.framework._errors import UnsavedChange
 from synod.framework.http.asgi import Effects, Problem, writes_by_method
 from synod.framework.runs import run_if_any
 from synod.framework.service.hosting import SiteCalls
@@ -25,8 +26,8 @@ from synod.framework.tables import Taken
 
 MEDIA_TYPE: Final = "application/problem+json"
 
-REJECTIONS: Final = (BadQuery, Taken)
-"""The errors that the client has caused. An application's handler for 500 does not get them."""
+REJECTIONS: Final = (BadQuery, Taken, UnsavedChange)
+"""The errors whose response is synod's own, with their message. An application's handler for 500 does not get them."""
 
 DROPPED_STATUS: Final = 503
 """Of the response that stands for a restart. `SavingResponse` drops it, and a hook that sees it rolls its session back."""

@@ -3,6 +3,7 @@
 import logging
 
 from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError
+from synod.framework._errors import UnsavedChange
 from synod.framework.directory import KeyTooLong
 from synod.framework.http.asgi import Problem
 from synod.framework.service.routes import BadKeyArgument
@@ -37,6 +38,7 @@ def _response_to(service: str, error: SynodError, *, is_applied: bool) -> Proble
     if isinstance(error, OwnKey | Taken):
         return Problem(409, detail, applied=is_applied)
     if isinstance(error, UserError | NoAuth):
-        _log.error("%s: %s", service, detail)
+        traceback = error if isinstance(error, UnsavedChange) else None  # it shows the line of the change
+        _log.error("%s", f"{service}: {detail}" if service else detail, exc_info=traceback)
         return Problem(500, detail, applied=is_applied)
     return Problem(503, detail, applied=is_applied, retry_after_s=1)

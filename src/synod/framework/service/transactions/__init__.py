@@ -8,6 +8,7 @@ lazy from synod.framework.tables import Restart, forced_restarts
 
 lazy from ._attempt import CURRENT_ATTEMPT, Attempt, AttemptHandler, OwnKey
 lazy from ._progress import Progress, Reason
+lazy from ._sqlalchemy import guard_sqlalchemy
 lazy from ._thread_pools import adapt_thread_pools
 
 __all__ = [
@@ -20,4 +21,5 @@ __all__ = [
     "Restart",
     "adapt_thread_pools",
     "forced_restarts",
+    "guard_sqlalchemy",
 ]

@@ -94,7 +94,9 @@ class Snapshot:
         while pending and len(self.objects) != objects_max:
             parts, may_enter_others = pending.popleft()
             kinds: Any = dict.fromkeys(map(type, parts))
-            for kind in kinds:
+            for found_kind in kinds:
+                # A read-only collection cannot change. Its class equals its base, so `kinds` has only one of the two.
+                kind = getattr(found_kind, "writable_type", found_kind)
                 if (access := _access_of(kind)) is None:
                     continue
                 room = None if objects_max is None else objects_max - len(self.objects)

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from synod.base import LockLost, UserError, hook
 from synod.client._internal import SavePermit, permit_of_caller
+from synod.framework._effects import before_effect
 from synod.framework.conversion import MessageType
 from synod.framework.distributed_system.locks import NO_FENCES, Locks, fences_of_caller
 from synod.framework.distributed_system.nodes import check_request
@@ -92,6 +93,8 @@ def prepare_call(
         payload = encode_value(value, "the request's value")
     except NotPlain as error:
         payload, not_plain = encode_converted(value, error), str(error)
+    if is_write:
+        before_effect("a write through a DistributedSystem")
     head = Head(
         type="write" if is_write else "read",
         key=key,

@@ -1,0 +1,67 @@
+"""Passes the commits of SQLAlchemy to `before_effect`, through its public events. A commit that follows only reads is no effect."""
+
+# ruff: noqa: ANN401 -- objects of SQLAlchemy
+
+import importlib
+import re
+import weakref
+from typing import Any, Final
+
+from synod.base import UserError
+from synod.framework._effects import before_effect
+from synod.framework.runs import run_if_any
+from synod.runtime.imports import when_imported
+
+_READ: Final = re.compile(r"[\s(]*(SELECT|WITH|SHOW|PRAGMA|SET|BEGIN|SAVEPOINT|RELEASE|ROLLBACK)\b", re.IGNORECASE)
+_WRITE: Final = re.compile(r"[;()]\s*(INSERT|UPDATE|DELETE|MERGE)\s", re.IGNORECASE)
+
+_written: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+"""The connections whose open transactions may have written."""
+
+
+def guard_sqlalchemy() -> None:
+    """Listen to all engines of the process, now or once the program imports SQLAlchemy."""
+    when_imported("sqlalchemy", _listen)
+
+
+def _listen() -> None:
+    library = importlib.import_module("sqlalchemy")
+    listeners = {"before_cursor_execute": _execute, "commit": _commit, "rollback": _written.discard}
+    for name, listener in listeners.items():
+        if not library.event.contains(library.Engine, name, listener):
+            library.event.listen(library.Engine, name, listener)
+
+
+def _execute(connection: Any, _cursor: Any, statement: str, *_rest: Any) -> None:
+    if connection in _written or (_READ.match(statement) and not _WRITE.search(statement)):
+        return
+    if _commits_each_statement(connection):
+        before_effect("a write through SQLAlchemy in autocommit mode")
+    else:
+        _written.add(connection)
+
+
+def _commits_each_statement(connection: Any) -> bool:
+    """SQLAlchemy knows the mode only if it has set it, and a program may also pass `autocommit` to the driver."""
+    driver = connection.connection.dbapi_connection
+    mode = getattr(driver, "autocommit", None)
+    if callable(mode):  # the drivers of MySQL
+        return bool(getattr(driver, "get_autocommit", bool)())
+    if connection.dialect.name == "sqlite" and mode is not False:
+        # Without an isolation level, the driver begins no transaction, but the program may have sent its own BEGIN.
+        is_manual = mode is True or driver.isolation_level is None
+        return is_manual and not connection.connection.driver_connection.in_transaction
+    return mode is True
+
+
+def _commit(connection: Any) -> None:
+    if connection not in _written:
+        return
+    _written.discard(connection)
+    if (run := run_if_any()) is not None and any(block.is_open for block in run.unsettled_blocks):
+        return  # `synod.fenced` notes whether its commit was applied
+    try:
+        before_effect("a commit of SQLAlchemy")
+    except UserError:
+        connection.connection.rollback()  # SQLAlchemy would return it to its pool with the write pending
+        raise

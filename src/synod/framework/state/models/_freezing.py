@@ -1,0 +1,169 @@
+"""Makes a value read-only, with all its parts. `_read_only` describes the result. Start with `Freezer.freeze`.
+
+Models are marked in place, and their collections are replaced. Objects of other classes stay as they are.
+"""
+
+# ruff: noqa: ANN401 -- a value can have any type
+
+import functools
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Callable
+from typing import Any, Final
+
+from synod.framework.conversion import PLAIN, attribute_names, is_model
+
+from ._assignments import report_assignments
+from ._read_only import READ_ONLY_CLASSES, Fields, origin_of, slotted_origins
+
+UNKNOWN_ORIGIN: Final = sentinel("UNKNOWN_ORIGIN")
+
+type Undo = list[Callable[[], object]]
+"""The steps that make some values writable again, with the very collections that they had. Take them from the end."""
+
+
+class Freezer:
+    """Makes values read-only.
+
+    Args:
+        undo: gets the steps that revert that.
+        spares_nested_models: whether the models inside a model stay writable, because other code may own them.
+    """
+
+    def __init__(self, undo: Undo | None = None, *, spares_nested_models: bool = False) -> None:
+        self._undo = undo
+        self._spares_nested_models = spares_nested_models
+
+    def freeze(self, value: Any, origin: object = UNKNOWN_ORIGIN) -> Any:
+        """Return a model after marking it, or a read-only equivalent of a collection. `origin_of` returns `origin`."""
+        method = _method_for(type(value))
+        return value if method is None else method(self, value, origin)
+
+    def _part(self, value: Any) -> Any:
+        method = _method_for(type(value))
+        if method is None or (self._spares_nested_models and is_model(type(value))):
+            return value
+        return method(self, value, UNKNOWN_ORIGIN)
+
+    def _model(self, value: Any, origin: object) -> Any:
+        writable = value.__dict__
+        if type(writable) is Fields:
+            return value
+        fields = Fields(writable)
+        fields.names, fields.origin = _field_names(type(value)), origin
+        self._replace(value, "__dict__", writable, fields)
+        for name in fields.names:
+            part = getattr(value, name, None)
+            if _method_for(type(part)) is not None and (frozen := self._part(part)) is not part:
+                self._replace(value, name, part, frozen)
+        return value
+
+    def _slotted_model(self, value: Any, origin: object) -> Any:
+        if origin_of(value):
+            return value
+        slotted_origins[id(value)] = origin
+        if self._undo is not None:
+            self._undo.append(functools.partial(_forget, value))
+        for name in _field_names(type(value)):
+            part = getattr(value, name, None)
+            if _method_for(type(part)) is not None and (frozen := self._part(part)) is not part:
+                self._replace(value, name, part, frozen)
+        return value
+
+    def _replace(self, model: object, name: str, old: object, new: object) -> None:
+        object.__setattr__(model, name, new)
+        if self._undo is not None:
+            self._undo.append(functools.partial(object.__setattr__, model, name, old))
+
+    def _collection(self, value: Any, _origin: object) -> Any:
+        base = type(value)
+        if base is (read_only := READ_ONLY_CLASSES[base]):
+            return value
+        frozen = base.__new__(read_only)
+        items = value if base is set or PLAIN.issuperset(map(type, value)) else map(self._part, value)
+        if base is deque:
+            deque.__init__(frozen, items, value.maxlen)
+        else:
+            base.__init__(frozen, items)
+        return frozen
+
+    def _dict(self, value: Any, _origin: object) -> Any:
+        base = type(value)
+        if base is (read_only := READ_ONLY_CLASSES[base]):
+            return value
+        frozen = base.__new__(read_only)
+        if not PLAIN.issuperset(map(type, value.values())):
+            items = {key: self._part(item) for key, item in value.items()}
+        else:
+            items = value
+        if base is OrderedDict:  # it keeps its order apart from the dict
+            for key, item in items.items():
+                OrderedDict.__setitem__(frozen, key, item)
+        else:
+            dict.update(frozen, items)
+        if base is defaultdict:
+            frozen.default_factory = value.default_factory
+        return frozen
+
+    def _tuple(self, value: Any, _origin: object) -> Any:
+        if PLAIN.issuperset(map(type, value)):
+            return value
+        return tuple.__new__(type(value), map(self._part, value))
+
+    def _frozendict(self, value: Any, _origin: object) -> Any:
+        return frozendict({key: self._part(item) for key, item in value.items()})
+
+
+freeze: Final = Freezer().freeze
+"""Makes a value read-only for good."""
+
+
+@functools.lru_cache(maxsize=1024)
+def _method_for(kind: Any) -> Callable[[Freezer, Any, object], Any] | None:
+    """Return the method of `Freezer` for the objects of a class, and let the class of a model refuse assignments."""
+    # ruff: disable[SLF001] -- a table of this module's own methods
+    if kind in READ_ONLY_CLASSES:
+        return Freezer._dict if issubclass(kind, dict) else Freezer._collection
+    if kind is tuple or (issubclass(kind, tuple) and hasattr(kind, "_make")):
+        return Freezer._tuple
+    if kind is frozendict:
+        return Freezer._frozendict
+    if not is_model(kind):
+        return None
+    report_assignments(kind)
+    if kind.__dictoffset__:
+        return Freezer._model
+    _forget_when_deleted(kind)
+    return Freezer._slotted_model
+    # ruff: enable[SLF001]
+
+
+@functools.lru_cache(maxsize=1024)
+def _field_names(kind: type) -> tuple[str, ...]:
+    has_extras = getattr(kind, "model_config", {}).get("extra") == "allow"
+    return (*attribute_names(kind), "__pydantic_extra__") if has_extras else attribute_names(kind)
+
+
+def _forget_when_deleted(kind: Any) -> None:
+    """Keep a later object with the same ID writable. An object with slots has no weak references."""
+    own = getattr(kind, "__del__", None)
+
+    def delete(self: object) -> None:
+        _forget(self)
+        if own is not None:
+            own(self)
+
+    kind.__del__ = delete
+
+
+def _forget(value: object, origins: dict[int, object] = slotted_origins) -> None:
+    origins.pop(id(value), None)  # an argument, because the module's globals may be gone when the process exits
+
+
+def _default_of(mapping: Any, key: object) -> Any:
+    """Reading an absent key of a read-only `defaultdict` adds nothing."""
+    if mapping.default_factory is None:
+        raise KeyError(key)
+    return freeze(mapping.default_factory())
+
+
+READ_ONLY_CLASSES[defaultdict].__missing__ = _default_of
