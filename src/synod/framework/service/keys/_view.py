@@ -14,7 +14,7 @@ from synod.framework.service.hosting import on_loop
 from synod.framework.service.instance import LocalInstance
 from synod.framework.state import StateMismatch
 from synod.framework.state.models import as_model
-from synod.framework.state.queries import Query, ViewSpec, is_long
+from synod.framework.state.queries import Query, ViewSpec, check_time_zones, is_long
 from synod.runtime.must_await import must_await
 
 _log = logging.getLogger("synod.state")
@@ -61,8 +61,8 @@ class View[T]:
     time with nine decimals, or `"yes"` for a boolean. A default that differs between starts of the same code, such as
     `datetime.now()`, gets a warning, and comparisons keep its second value.
 
-    Text sorts by its code points. Datetimes compare as instants, and naive ones as UTC. `None` and values of the wrong
-    type sort first, and match no range.
+    Text sorts by its code points. Datetimes compare as instants. A filter's time must have a time zone if the field's times
+    have one, and otherwise none. `None` and values of the wrong type sort first, and match no range.
 
     Example:
         ```python
@@ -98,6 +98,7 @@ class View[T]:
             UserError: The service has not started.
             NotApplied: The store did not respond, or the view is still loading.
         """
+        await check_time_zones(self._spec, filters, self._forms)
         rows, query = await self._rows(filters, order_by, limit, after)
         has_more = len(rows) > query.limit
         page: Page[T] = Page([], query.cursor(order_by, rows[query.limit - 1]) if has_more else None, [])
@@ -137,6 +138,12 @@ class View[T]:
                 return rows, query
         return await self._fetch(filters, order_by, lambda query: query.page(order_by, limit, after, is_exact=True))
 
+    async def _forms(self, name: str, filters: dict[str, object], order_by: str, limit: int) -> list[object]:
+        rows, _ = await self._fetch(
+            filters, order_by or name, lambda query: query.page(order_by or name, limit, None), warns=False
+        )
+        return [self._spec.columns[name].form(json.loads(row[1])) for row in rows]
+
     def _check_item(self, key: str, item: T, state: str) -> None:
         for name in self._spec.changed_by_loading(json.loads(state), item):
             if name not in self._changed_fields:
@@ -163,11 +170,12 @@ class View[T]:
             UserError: The service has not started.
             NotApplied: The store did not respond, or the view is still loading.
         """
+        await check_time_zones(self._spec, filters, self._forms)
         rows, _ = await self._fetch(filters, "", Query.count)
         return int(rows[0][0])
 
     async def _fetch(
-        self, filters: dict[str, object], order_by: str, sql_of: Callable[[Query], str]
+        self, filters: dict[str, object], order_by: str, sql_of: Callable[[Query], str], *, warns: bool = True
     ) -> tuple[list[Any], Query]:
         instance = await self._instance()
 
@@ -177,7 +185,7 @@ class View[T]:
                 raise UserError("this view was declared after the first list. Declare all views at module level.")
             query = Query(spec, dialect, filters)
             sql = sql_of(query)
-            if query.missing_index and query.missing_index not in self._missing_indexes:
+            if warns and query.missing_index and query.missing_index not in self._missing_indexes:
                 self._missing_indexes.add(query.missing_index)
                 _log.warning(
                     "a query of the view %s has no fitting index, so it gets slower as keys are added. Add %r to index=.",
