@@ -12,7 +12,7 @@ from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, needing, options
 from framework.tables.library_world import in_both, in_cell
 from framework.tables.rolling_deploys import Duplicate, Fleet, LostWrite, Release, WrongQuery
-from synod.framework.service.instance._model_check import ModelCheck
+from synod.framework.service.instance import _verdict
 
 pytestmark = pytest.mark.slow
 
@@ -276,7 +276,7 @@ async def test_a_rename_without_step_3_is_refused_because_it_would_lose_a_write(
     with pytest.raises(synod.UserError, match="drops credits"):
         await fleet.deploy(RENAME[4])
     await fleet.audit()
-    monkeypatch.setattr(ModelCheck, "_check_beside_others", lambda *_: None)
+    monkeypatch.setattr(_verdict, "_conflict", lambda *_: None)
     with pytest.raises(LostWrite, match="cents"):
         await fleet.deploy(RENAME[4])
     fleet.serving = fleet.serving[1:]
@@ -285,7 +285,10 @@ async def test_a_rename_without_step_3_is_refused_because_it_would_lose_a_write(
 
 
 @in_cell
-async def test_the_audit_finds_the_records_that_queries_miss_without_a_migration(fleet):
+async def test_a_validator_without_a_migration_is_refused_because_queries_would_miss_records(fleet, monkeypatch):
     await fleet.start(FIRST)
+    with pytest.raises(synod.UserError, match="email shows another value"):
+        await fleet.deploy(LOWERCASE)
+    monkeypatch.setattr(_verdict, "_changing_index", lambda _: None)
     with pytest.raises(WrongQuery):
         await fleet.deploy(LOWERCASE)

@@ -265,7 +265,7 @@ async def test_records_that_the_old_release_writes_during_the_deploy_are_reporte
 
 
 @in_both
-async def test_a_view_only_warns_and_a_rollback_clears_its_example(options, caplog):
+async def test_a_first_view_only_warns_and_a_rollback_clears_its_example(options, caplog):
     async with (old := Shop(options)).app:
         await old.put(Order(id=1))
         async with Shop(options, view=Priced).app:

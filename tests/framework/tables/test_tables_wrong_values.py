@@ -60,6 +60,10 @@ RENAMES = {
     "dataclass": (plain(credits=(int, 0)), {"credits": 500}, plain(balance=(int, 0))),
     "retyped": (model(credits=int), {"credits": 500}, model(balance=(Decimal, Decimal(0)))),
     "optional": (model(nick=OPTIONAL), {"nick": "ann"}, model(name=OPTIONAL)),
+    "optional retyped": (model(until=(dt.date | None, None)), {"until": "2099-01-01"}, model(end=(dt.datetime | None, None))),
+    "optional moved out": (
+        model(home=part(zip=OPTIONAL, x=int)), {"home": {"zip": "1", "x": 1}}, model(home=part(x=int), code=(int, 0))
+    ),
     "list": (model(tags=(list[str], [])), {"tags": ["a"]}, model(labels=(list[str], Field(default_factory=list)))),
     "nested": (model(parts=list[part(n=int)]), {"parts": [{"n": 1}]}, model(parts=list[part(count=(int, 0))])),
     "moved out": (model(home=part(zip=str, x=int)), {"home": {"zip": "1", "x": 1}}, model(home=part(x=int), zip=(str, ""))),
@@ -107,8 +111,8 @@ async def test_a_rename_is_refused_if_only_a_script_has_written_the_table(option
 @in_cell
 @pytest.mark.parametrize(
     "releases",
-    [[model(language=(str, "en"))], [model(), model(language=OPTIONAL)], [model(fax=OPTIONAL, tel=OPTIONAL), model(tel=OPTIONAL)]],
-    ids=["another type", "drop first", "add first"],
+    [[model(), model(language=OPTIONAL)], [model(fax=OPTIONAL, tel=OPTIONAL), model(tel=OPTIONAL)]],
+    ids=["drop first", "add first"],
 )  # fmt: skip
 async def test_a_removal_and_an_unrelated_new_field_start(options, releases):
     await store(options, model(fax=OPTIONAL), fax="555")
@@ -118,7 +122,7 @@ async def test_a_removal_and_an_unrelated_new_field_start(options, releases):
 
 
 @in_cell
-async def test_a_view_is_refused_only_for_a_new_field_of_the_same_type(options):
+async def test_a_view_is_refused_if_it_both_drops_and_adds_a_field(options):
     def release(**fields):
         app = synod.Service("bank", **{"state": True, "atomic": True} | options)
         app.view("/wallets/{name}", part(**fields))
@@ -134,8 +138,9 @@ async def test_a_view_is_refused_only_for_a_new_field_of_the_same_type(options):
         await deposit("A")
     with pytest.raises(synod.UserError, match=r"the view .* stored credits"):
         await release(balance=(int, 0))[0].start()
-    async with release(seen=(bool, False))[0]:
-        pass
+    for fields in {"credits": (int, 0), "seen": (bool, False)}, {"seen": (bool, False)}:
+        async with release(**fields)[0]:
+            pass
 
 
 @in_both

@@ -98,7 +98,7 @@ async def test_a_refused_release_is_diagnosed_listed_accepted_and_repaired(tmp_p
         renamed = release("renamed", "unit: str = ''")
         warning = "Order does not read the stored currency, and shows the default of unit"
         checked = await command("--check", "--app", "renamed:app")
-        assert (checked.returncode, warning in checked.stdout) == (0, True), checked.stderr
+        assert (checked.returncode, warning in checked.stdout) == (1, True), checked.stderr
         with pytest.raises(synod.UserError, match=warning):
             await release("renamed", "unit: str = ''").app.start()
         assert (await command("--accept-release")).returncode == 0
@@ -113,7 +113,7 @@ async def test_a_refused_release_is_diagnosed_listed_accepted_and_repaired(tmp_p
         changed = release("changed", lowercase)
         warning = "currency shows another value than queries see"
         checked = await command("--check", "--app", "changed:app")
-        assert (checked.returncode, warning in checked.stdout, "migrate()" in checked.stdout) == (1, True, True)
+        assert (checked.returncode, warning in checked.stdout, "migrate()" in checked.stdout) == (0, True, True)
         async with changed.app:
             await wait_until(lambda: has_findings("state-model-changes-values"), "the finding", every_s=0.2)
             doctor = " ".join((await asyncio.to_thread(typed, "doctor", "--cell", running.hosts)).stdout.split())

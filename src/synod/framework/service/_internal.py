@@ -6,6 +6,7 @@ lazy from synod.framework.http.serving import HAS_REPLICA, PORT_SERVED, served_d
 lazy from ._django_sessions import DjangoSession, SessionTable
 lazy from ._service import (
     all_services,
+    check_keys,
     follow_drain,
     http_entry,
     models_of,
@@ -17,7 +18,7 @@ lazy from ._service import (
 )
 lazy from .admission import ThreadPools
 lazy from .hosting import SUPERVISOR_CELL, server_cell
-lazy from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
+lazy from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, judge, read_history, recorded_spellings
 
 __all__ = [
     "CHANGE_ADVICE",
@@ -31,9 +32,12 @@ __all__ = [
     "SessionTable",
     "ThreadPools",
     "all_services",
+    "check_keys",
     "follow_drain",
     "http_entry",
+    "judge",
     "models_of",
+    "read_history",
     "recorded_spellings",
     "served_directly",
     "server_cell",

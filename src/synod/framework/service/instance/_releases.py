@@ -8,13 +8,14 @@ A stored record may have no stack, but only a list of accepted models in no usef
 
 import contextlib
 from collections.abc import Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 from synod.base import NoNode
 from synod.client import Cell
 from synod.formats.services import Instance
 from synod.formats.state import Schemas
 from synod.framework.directory import ROOT
+from synod.framework.state.location import read_schemas, recorded_migrations
 
 RELEASES_MAX: Final = 8
 """How many releases a stack remembers."""
@@ -30,9 +31,37 @@ async def running_instances(cell: Cell, service: str) -> list[Instance]:
     return [instance for instance in found if instance is not None]
 
 
-def unrefusable(old: Schemas, running: Collection[str]) -> set[str]:
-    """Return the digests of the models that may start whatever is stored."""
-    return {*old.accepted} - {*old.withdrawn} | {*running, *(model.digest for model in old.models)}
+class History(NamedTuple):
+    """What the cell knows of the releases of a service.
+
+    Attributes:
+        schemas: as they are published.
+        others: the running instances.
+        migrated: the digests of the models with which a migration has run, and which have not started since.
+    """
+
+    schemas: Schemas
+    others: list[Instance]
+    migrated: set[str]
+
+    @property
+    def running(self) -> set[str]:
+        """The digests of the running instances."""
+        return {digest for other in self.others for digest in other.digests}
+
+    @property
+    def unrefusable(self) -> set[str]:
+        """The digests of the models that may start whatever is stored."""
+        old = self.schemas
+        return {*old.accepted} - {*old.withdrawn} | {*self.running, *(model.digest for model in old.models)}
+
+
+async def read_history(cell: Cell, service: str) -> History:
+    """Read the history of a service. Migrations come first, because an instance forgets them after it has published its models."""
+    await cell.sync()
+    migrated = await recorded_migrations(cell, service)
+    schemas, _ = await read_schemas(cell, service)
+    return History(schemas, await running_instances(cell, service), migrated)
 
 
 def after_start(old: Schemas, own: tuple[str, ...], running: Collection[str]) -> Schemas:

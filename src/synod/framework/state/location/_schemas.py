@@ -1,11 +1,16 @@
-"""Reads and writes the schemas that a service has published, and checks records by them."""
+"""Reads and writes the schemas that a service has published, and checks records by them.
 
-from collections.abc import Callable
+A migration is recorded in a znode of its own, because an instance of 0.12.0 that rewrites the schemas drops the members that it does not know.
+"""
 
-from synod.base import NoNode, UserError
+import contextlib
+import hashlib
+from collections.abc import Callable, Iterable
+
+from synod.base import NodeExists, NoNode, UserError
 from synod.client import Cell
-from synod.formats.state import Layout, ModelSchema, Schemas
-from synod.framework.conversion import schema_validator
+from synod.formats.state import MIGRATED_PREFIX, Layout, ModelSchema, Schemas
+from synod.framework.conversion import Outline, schema_validator
 
 type Checker = Callable[[str, bytes], str | None]
 """Takes a key and its state. Returns the field that does not fit with the reason, or None."""
@@ -49,6 +54,41 @@ async def accept_release(cell: Cell, name: str) -> tuple[ModelSchema, ...]:
         cell, name, old._replace(accepted=accepted, withdrawn=withdrawn, refused=(), refused_ms=0), version
     )
     return old.refused
+
+
+def model_digest(shape: str, kind: type, *, is_table: bool) -> str:
+    """Return what identifies a model. Its schema lacks the validators, and may have a default that differs in each process."""
+    outline = Outline()
+    with contextlib.suppress(Exception):  # an annotation can be anything
+        outline.add(kind, "", ())
+    facts = shape, is_table, sorted(outline.accepts), sorted(outline.requires)
+    return hashlib.blake2b(ascii(facts).encode(), digest_size=8).hexdigest()
+
+
+async def record_migration(cell: Cell, name: str, digest: str) -> None:
+    """Record that a table's records are stored as a model shows them, unless that model may start anyway."""
+    await cell.sync()
+    schemas, _ = await read_schemas(cell, name)
+    if digest not in schemas.accepted or digest in schemas.withdrawn:
+        layout = Layout(name)
+        acl, _ = await cell.get_acl(layout.root)
+        with contextlib.suppress(NodeExists):
+            await cell.create(layout.migrated_path(digest), acl=acl)
+
+
+async def recorded_migrations(cell: Cell, name: str) -> set[str]:
+    """Return the digests that `record_migration` has recorded."""
+    children: list[str] = []
+    with contextlib.suppress(NoNode):
+        children += await cell.children(Layout(name).root)
+    return {child.removeprefix(MIGRATED_PREFIX) for child in children if child.startswith(MIGRATED_PREFIX)}
+
+
+async def forget_migrations(cell: Cell, name: str, digests: Iterable[str]) -> None:
+    """Delete the records of some migrations."""
+    for digest in digests:
+        with contextlib.suppress(NoNode):
+            await cell.delete(Layout(name).migrated_path(digest))
 
 
 def checker_of(model: ModelSchema, *, trusts_code: bool = False) -> Checker:

@@ -1,14 +1,25 @@
 """`synod state NAME --check` and `--accept-release`: whether the stored records fit the models of tables and views."""
 
+import zlib
+from functools import partial
 from typing import Any, Final
 lazy from collections.abc import Sequence
 
 from synod.base import UserError, printable, shortened
-from synod.formats.state import pattern_of
-from synod.framework.service._internal import CHANGE_ADVICE, RENAME_ADVICE, Model, models_of
-from synod.framework.state.bulk import KEYS
-from synod.framework.state.location import accept_release, checker_of, read_schemas
+from synod.formats.state import ModelSchema, RecordMisfit, Schemas, pattern_of
+from synod.framework.service._internal import (
+    CHANGE_ADVICE,
+    RENAME_ADVICE,
+    Model,
+    check_keys,
+    judge,
+    models_of,
+    read_history,
+)
+from synod.framework.state.bulk import KEYS, Rows
+from synod.framework.state.location import StateReader, accept_release, checker_of, read_schemas
 from synod.tools.cli._output import print_error
+lazy from synod.framework.service import Service
 lazy from synod.framework.state.admin import StateAdmin
 
 from ._import import load_service
@@ -19,20 +30,19 @@ _EXAMPLES_MAX: Final = 1000
 _EXAMPLES_SHOWN: Final = 10
 
 
-def load_models(app: str, name: str) -> Sequence[Model]:
-    """Import an application, and return its tables and views."""
-    if not (models := models_of(load_service(app, name))):
+def load_release(app: str, name: str) -> Service:
+    """Import an application that has a table or a view."""
+    if not models_of(service := load_service(app, name)):
         raise UserError(f"{app} has no table and no view, so there is nothing to check.")
-    return models
+    return service
 
 
-async def check(models: Sequence[Model] | None, admin: StateAdmin) -> tuple[dict[str, Any], str]:
+async def check(service: Service | None, admin: StateAdmin) -> tuple[dict[str, Any], str]:
     """Try every record with the models of an application, or else with the published schemas."""
     location = await admin.locate()
     admin.locator.check_finished(location)
-    rows, uses_code = await admin.rows(location), models is not None
-    if models is None:
-        models = await _published(admin)
+    rows, uses_code = await admin.rows(location), service is not None
+    models = await _published(admin) if service is None else models_of(service)
     results: list[dict[str, Any]] = [
         {"template": model.template, "kind": "table" if model.is_table else "view", "model": model.model}
         | {"checked": 0, "misfits": 0, "examples": [], "renamed": None, "changed": 0, "changed_examples": []}
@@ -67,11 +77,54 @@ async def check(models: Sequence[Model] | None, admin: StateAdmin) -> tuple[dict
             "Give a new field a default, or keep the old name or type. Or repair the records, with Table.migrate or "
             f"`synod state {admin.name} KEY --edit`. --json lists up to {_EXAMPLES_MAX:,} records of each model."
         )
-    if not uses_code:
-        lines.append("This used the published schemas. To run the models' own validators too, add --app MODULE:APP.")
     changed = sum(result["changed"] for result in results)
     document = {"name": admin.name, "misfits": misfits, "changed": changed, "models": results}
+    if service is None:
+        document["passed"] = not misfits
+        lines.append("This used the published schemas. To run the models' own validators too, add --app MODULE:APP.")
+    else:
+        history = await read_history(admin.locator.cell, admin.name)
+        refusal = (await judge(admin.name, models, history, partial(_search, admin, rows))).refusal
+        refusal = refusal or await _refusal_for_keys(service, admin.reader(location))
+        unnoticed = _unnoticed(models, results, history.schemas)
+        document |= {"passed": not (refusal or unnoticed), "refusal": refusal or None}
+        lines.append(refusal or unnoticed or "This release can start.")
     return document, "\n".join(map(printable, lines))
+
+
+async def _search(admin: StateAdmin, rows: Rows, probes: Sequence[Model], *, is_brief: bool) -> list[ModelSchema]:  # noqa: ARG001 -- it takes no sample
+    """Return each model with the first record that its check rejects."""
+    found = [probe.published for probe in probes]
+    patterns = [pattern_of([model.shape]) for model in found]
+    if probes:
+        async for page in admin.pages(rows, KEYS, "judging"):
+            for number, (probe, pattern) in enumerate(zip(probes, patterns, strict=True)):
+                for key, state, _ in page:
+                    if not found[number].misfit and pattern.fullmatch(key) and (reason := probe.check(key, state)):
+                        misfit = RecordMisfit(key, shortened(reason, 300), zlib.crc32(state))
+                        found[number] = found[number]._replace(misfit=misfit)
+    return found
+
+
+async def _refusal_for_keys(service: Service, reader: StateReader) -> str:
+    try:
+        await check_keys(service, reader)
+    except UserError as refusal:
+        return str(refusal)
+    return ""
+
+
+def _unnoticed(models: Sequence[Model], results: Sequence[dict[str, Any]], schemas: Schemas) -> str:
+    """Describe records that a start would not try, because the digest of their model does not cover a validator's helpers."""
+    current = {model.digest: model for model in schemas.models}
+    for (model, *_), result in zip(models, results, strict=True):
+        known = current.get(model.digest)
+        if known and ((result["misfits"] and not known.misfit) or (result["changed"] and not known.changed)):
+            return (
+                f"No instance has reported these records of {model}, and a start would not check them, because "
+                f"{model.model} counts as unchanged. Repair them before you deploy."
+            )
+    return ""
 
 
 def _check_record(model: Model, key: str, state: bytes, result: dict[str, Any]) -> None:
@@ -109,6 +162,6 @@ async def accept(admin: StateAdmin) -> tuple[object, str]:
     await admin.locate()
     templates = [model.template for model in await accept_release(admin.locator.cell, admin.name)]
     return {"accepted": templates}, printable(
-        f"{admin.name}: the refused release can start now. It cannot load some records of {' and '.join(templates)} "
-        "until they are converted"
+        f"{admin.name}: the refused release can start now. It may fail or show wrong values for some records of "
+        f"{' and '.join(templates)} until they are converted"
     )
