@@ -1,19 +1,19 @@
-"""Calls with derived idempotency keys work while some owners still run the previous release."""
+"""Retries are recognized while some instances still run the previous release."""
 
 import asyncio
 import itertools
 import os
 import runpy
 import sys
+import uuid
 
 import pytest
 
 from _cells import clean_environment
 from framework.state.state_world import once, serving
-from releases import previous_source
-from releases.processes import (
-    SIDE_BY_SIDE,
-)
+from releases import PREVIOUS, previous_source
+from releases.processes import NEW, SIDE_BY_SIDE, Site
+from releases.stores import POSTGRES
 
 pytestmark = SIDE_BY_SIDE
 
@@ -73,3 +73,71 @@ async def test_an_old_owner_changes_state_once_and_still_runs_two_final_blocks(s
                     break
     finally:
         await old.communicate(b"stop")
+
+
+CALLERS = """
+import contextlib, dataclasses, os, sqlite3, uuid, synod
+from fastapi import FastAPI, Header
+
+KIND, api = os.environ["KIND"], FastAPI()
+state = {"state": os.environ.get("DATABASE", True)}
+options = {"fenced": {"key": "/orders/{id}", "fenced": True}, "call": state | {"atomic": False}}.get(KIND, state)
+app = synod.Service("shop", api, **options)
+
+@dataclasses.dataclass
+class Order:
+    id: str
+
+if KIND == "table":
+    orders = app.table("/orders/{id}", Order)
+
+    async def create(id):
+        return (await orders.add(Order(uuid.uuid4().hex))).id
+elif KIND == "call":
+    @app.writes(key="/orders/{id}")
+    async def create(id: str):
+        synod.state()["id"] = uuid.uuid4().hex
+        return synod.state()["id"]
+else:
+    async def create(id):
+        with contextlib.closing(sqlite3.connect("shop.db")) as db, synod.fenced(db) as write:
+            write.answer = write.answer or uuid.uuid4().hex
+        return write.answer
+
+async def order(id: str, x_player: str = Header("")):
+    return await create(id)
+
+api.post("/orders/{id}")(synod.unkeyed()(order) if KIND == "call" else order)
+"""
+
+
+@pytest.mark.parametrize("kind", ["table", "call", "fenced", pytest.param("table in PostgreSQL", marks=POSTGRES)])
+def test_a_retry_that_crosses_the_upgrade_gets_its_first_response(request, synod_cell, tmp_path, kind):
+    """In both directions, whichever version owns the key. The checks of the previous release still keep other callers out."""
+    (program := tmp_path / "shop.py").write_text(CALLERS)
+    database = {"DATABASE": request.getfixturevalue("url")} if "PostgreSQL" in kind else {}
+    site = Site(tmp_path, SYNOD_CELL=synod_cell.hosts, KIND=kind.split()[0], **database)
+    keys, responses = ["1001", "receipt-2027-01-10-1001", *(str(uuid.uuid4()) for _ in range(2))], {}
+
+    def post(http, order, key, player="ann"):
+        headers = once(key) | {"host": "acme.example", "x-patient-id": "17", "x-user": player, "x-player": player}
+        return http.post(f"/orders/{order}", headers=headers | {"x-request-id": uuid.uuid4().hex}, content=keys[-1])
+
+    def send(http, new_orders):
+        """Retry all earlier requests, and then make new ones."""
+        for (order, key), first in responses.items():
+            assert post(http, order, key).json() == first
+            if kind != "fenced" or key in keys[:2]:  # there, a UUID lets the credentials change
+                assert post(http, order, key, "bob").status_code == 422
+        for order, key in itertools.product(new_orders, keys):
+            responses[order, key] = post(http, order, key).raise_for_status().json()
+
+    with site.instance(PREVIOUS, program) as old:
+        send(old, "a")
+        with site.instance(NEW, program) as new:
+            send(new, "bcd")
+            send(old, "efg")
+            send(new, "")
+    for version, orders in ((NEW, "h"), (PREVIOUS, "")):
+        with site.instance(version, program) as http:
+            send(http, orders)

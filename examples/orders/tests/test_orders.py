@@ -9,6 +9,9 @@ from shop.config import settings
 
 MUG = {"sku": "mug", "quantity": 1}
 
+CART_KEY = {"Idempotency-Key": "0b7e9a52-3c1d-4f6e-9a41-5d2c8e7f1b30"}
+PAYMENT_KEY = {"Idempotency-Key": "6d1f4c0e-8b27-4a93-b5e6-2c9a7f30d418"}
+
 
 def new_order(client):
     return client.post("/orders").json()["id"]
@@ -24,22 +27,22 @@ def test_concurrent_writes_lose_no_update(client):
 
 
 def test_a_retry_creates_one_order_and_charges_once(client, database):
-    first, again = (client.post("/orders", headers={"Idempotency-Key": "cart-1"}) for _ in range(2))
+    first, again = (client.post("/orders", headers=CART_KEY) for _ in range(2))
     assert (again.status_code, again.json()) == (201, first.json())
     order = first.json()["id"]
     client.post(f"/orders/{order}/items", json=MUG)
-    receipts = [client.post(f"/orders/{order}/pay", headers={"Idempotency-Key": "pay-1"}).json() for _ in range(2)]
+    receipts = [client.post(f"/orders/{order}/pay", headers=PAYMENT_KEY).json() for _ in range(2)]
     assert receipts == [{"id": 1, "amount": "8.00"}] * 2
     assert database.scalar(text("SELECT count(*) FROM payments")) == 1
     assert client.post(f"/orders/{order}/pay").status_code == 409
 
 
 def test_an_order_belongs_to_its_customer(client):
-    order = client.post("/orders", headers={"Idempotency-Key": "cart-1"}).json()["id"]
+    order = client.post("/orders", headers=CART_KEY).json()["id"]
     token = client.post("/customers", json={"name": "Second customer"}).json()["token"]
     client.headers["Authorization"] = f"Bearer {token}"
     assert client.post(f"/orders/{order}/pay").status_code == 404
-    assert order not in client.post("/orders", headers={"Idempotency-Key": "cart-1"}).text
+    assert order not in client.post("/orders", headers=CART_KEY).text
 
 
 def test_the_discount_is_a_live_setting(client):

@@ -216,7 +216,7 @@ class Shop:
         def update() -> None:
             is_last = step == STEPS[request.kind] - 1
             with self.database.locked(loop) as connection:
-                with synod.fenced(connection, final=is_last) as write:
+                with synod.fenced(connection, step=None if is_last else f"step-{step}") as write:
                     self.seen["repeat"] += write.was_applied
                     if not write.is_repeat:
                         before = self.database.read(connection, request.item)

@@ -172,7 +172,7 @@ def test_a_block_runs_in_djangos_test_case(djangos: Any) -> None:
     class Reserve(django.test.TestCase):
         def test_reserve(self) -> None:
             for token in (5, 6):
-                with synod.fenced(djangos, key="a", token=token, idempotency_key="1", final=False):
+                with synod.fenced(djangos, key="a", token=token, idempotency_key="1", step="first"):
                     run(djangos, "UPDATE items SET stock = stock + 1")
             assert run(djangos, "SELECT stock FROM items") == (1,)
             if djangos.vendor == "postgresql":
@@ -196,7 +196,7 @@ def test_a_block_is_part_of_an_atomic_request(djangos: Any, monkeypatch: pytest.
             transaction.set_rollback(fails)
     assert run(djangos, "SELECT stock FROM items") == (1,)
     refused = pytest.raises(LocalProtocolError, match="non_atomic_requests")
-    with transaction.atomic(), refused, synod.fenced(djangos, key="a", token=5, final=False):
+    with transaction.atomic(), refused, synod.fenced(djangos, key="a", token=5, step="first"):
         pytest.fail("the body ran")
 
 

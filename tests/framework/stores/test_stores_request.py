@@ -83,7 +83,7 @@ def test_the_second_answer_of_a_request_is_refused(connection: sqlite3.Connectio
         with synod.fenced(connection):
             pass
         with (
-            pytest.raises(LocalProtocolError, match="final=False to every block but the last"),
+            pytest.raises(LocalProtocolError, match="name every block but the last"),
             synod.fenced(connection),
         ):
             pytest.fail("the body ran")
@@ -112,7 +112,7 @@ async def test_the_second_answer_of_another_thread_is_refused(sqlite: str) -> No
             connection.close()
 
     def refused() -> None:
-        with pytest.raises(LocalProtocolError, match="final=False to every block but the last"):
+        with pytest.raises(LocalProtocolError, match="name every block but the last"):
             write()
 
     with run_of("1").as_current():
@@ -204,7 +204,7 @@ async def test_a_thread_that_outlives_its_request_writes_nothing(store: Store) -
     kind, late, following = store.kind, run_of(), run_of()
     async with store.connect() as connection:
         with late.as_current():
-            async with kind.fenced(connection, final=False):
+            async with kind.fenced(connection, step="first"):
                 stock = await store.stock(connection)
             late.lose("it took more than 60 s")
             with following.as_current():
@@ -297,7 +297,7 @@ def test_a_long_run_checks_twice_and_answers_once(connection: sqlite3.Connection
     answers = []
     for _ in range(2):
         with run_of("1").as_current():
-            with synod.fenced(connection, final=False) as write:
+            with synod.fenced(connection, step="first") as write:
                 (stock,) = connection.execute("SELECT stock FROM items").fetchone()
             if not write.is_repeat:
                 with synod.fenced(connection) as write:

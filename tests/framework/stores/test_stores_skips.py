@@ -39,12 +39,12 @@ def names(db):
 
 
 @each(*SQLITE, *POSTGRES, usual=True)
-async def test_a_loop_of_unnamed_steps_is_retried_only_with_the_same_items(store):
+async def test_a_loop_of_final_blocks_is_retried_only_with_the_same_items(store):
     async def add(items):
-        with attempt():
+        with attempt(is_call=True):
             async with store.connect() as connection:
                 for item in items:
-                    async with store.kind.fenced(connection, final=False):
+                    async with store.kind.fenced(connection):
                         await store.kind.run(connection, f"INSERT INTO items VALUES ('{item}' || random(), 1)")
 
     await add("wx")
@@ -66,14 +66,14 @@ class Plain:
 
 def checked(db, items):
     for item in items:
-        with synod.fenced(db, final=False) as write:
+        with synod.fenced(db) as write:
             if not write.was_applied:
                 insert(db, item)
 
 
 def by_index(db, items):
     for index in range(len(items)):
-        with synod.fenced(db, final=False) as write:
+        with synod.fenced(db) as write:
             if not write.was_applied:
                 insert(db, items[0] if index == 0 else items[index])
 
@@ -83,7 +83,7 @@ def with_objects(kind):
         queue = [*map(kind, items)]
         while queue:
             item = queue.pop(0)
-            with synod.fenced(db, final=False) as write:
+            with synod.fenced(db) as write:
                 if not write.was_applied:
                     insert(db, item.name)
 
@@ -92,7 +92,7 @@ def with_objects(kind):
 
 def in_helper(db, items):
     def add(item):
-        with synod.fenced(db, final=False) as write:
+        with synod.fenced(db) as write:
             if not write.was_applied:
                 insert(db, item)
 
@@ -100,16 +100,9 @@ def in_helper(db, items):
         add(item)
 
 
-def final_blocks(db, items):
-    for item in items:
-        with synod.fenced(db) as write:
-            if not write.is_repeat:
-                insert(db, item)
-
-
-@pytest.mark.parametrize("loop", [checked, with_objects(Line), with_objects(Plain), in_helper, final_blocks])
+@pytest.mark.parametrize("loop", [checked, with_objects(Line), with_objects(Plain), in_helper])
 def test_a_loop_that_checks_for_a_retry_skips_no_other_item(db, loop):
-    """It runs no statement for a recorded pass. `final_blocks` is a task, which may have several."""
+    """It runs no statement for a recorded pass. It is in a task, which may have several final blocks."""
     with attempt(is_call=True):
         loop(db, "x")
     with attempt(is_call=True), pytest.raises(LocalProtocolError, match="step="):
@@ -120,9 +113,9 @@ def test_a_loop_that_checks_for_a_retry_skips_no_other_item(db, loop):
 
 
 def test_a_list_that_a_loop_indexes_counts_as_its_item(db):
-    with attempt():
+    with attempt(is_call=True):
         by_index(db, "x")
-    with attempt(), pytest.raises(LocalProtocolError, match="variable items"):
+    with attempt(is_call=True), pytest.raises(LocalProtocolError, match="variable items"):
         by_index(db, "y")
 
 
@@ -170,9 +163,9 @@ def test_an_object_of_an_orm_is_the_same_item_after_its_change(db, sqlite):
     db.executescript("INSERT INTO items VALUES ('b', 0), ('c', 0)")
 
     def restock(query):
-        with attempt(), Session(engine, expire_on_commit=False) as session:
+        with attempt(is_call=True), Session(engine, expire_on_commit=False) as session:
             for item in session.scalars(query.order_by(Item.name)).all():
-                with synod.fenced(session, final=False):
+                with synod.fenced(session):
                     item.stock += 1
 
     restock(sa.select(Item).limit(1))
@@ -194,7 +187,7 @@ def test_named_steps_cure_a_loop_whose_items_differ(db):
 def test_a_step_that_ignores_write_hands_on_no_id_that_is_not_stored(db):
     def generated_before():
         name = uuid.uuid4().hex
-        with synod.fenced(db, final=False):
+        with synod.fenced(db, step="insert"):
             insert(db, name)
         return name
 
@@ -221,7 +214,7 @@ def test_a_step_that_ignores_write_hands_on_no_id_that_is_not_stored(db):
 def test_a_step_that_hands_its_id_on_in_the_answer_is_retried(db):
     def create():
         name = uuid.uuid4().hex
-        with synod.fenced(db, final=False) as start:
+        with synod.fenced(db, step="start") as start:
             start.answer = row = insert(db, name)
         return start.answer, row > 0
 
@@ -252,14 +245,14 @@ def test_statistics_that_a_step_keeps_are_not_its_item(db):
         def run(self, items):
             seen = self.seen
             for item in items:
-                with synod.fenced(db, final=False):
+                with synod.fenced(db):
                     db.execute("INSERT OR REPLACE INTO items VALUES (?, 1)", [item])
                     self.counts["rows"] += 1
                     seen.append(item)
 
     importer = Importer()
     for items in ("x", "xy"):
-        with attempt():
+        with attempt(is_call=True):
             importer.run(items)
     assert names(db) == "xy"
 

@@ -28,6 +28,12 @@ def attempt(token: int = 5, fingerprint: str = "f") -> Any:
     return Run("/items/a", token, lambda: 1.0, idempotency_key="1", fingerprint=fingerprint).as_current()
 
 
+def task_attempt() -> Any:
+    run = Run("/items/a", 5, lambda: 1.0, idempotency_key="1")
+    run.note_is_call()
+    return run.as_current()
+
+
 def add(connection: sqlite3.Connection, amount: int) -> int:
     return int(connection.execute("UPDATE items SET stock = stock + ? RETURNING stock", [amount]).fetchall()[0][0])
 
@@ -40,7 +46,7 @@ async def test_each_step_is_applied_once(store: Store) -> None:
         for token, blocks in ((5, 1), (5, 2), (6, 3), (6, 1)):
             with attempt(token):
                 for number in range(blocks):
-                    async with kind.fenced(connection, final=number == 2) as write:
+                    async with kind.fenced(connection, step=None if number == 2 else f"step-{number}") as write:
                         await store.set_stock(connection, await store.stock(connection) + 10**number)
                         write.answer = await store.stock(connection)
                     seen.append((write.answer, write.was_applied, write.is_repeat))
@@ -59,7 +65,7 @@ async def test_a_retried_step_keeps_the_former_owner_out(store: Store) -> None:
     async with store.connect() as connection:
         for token in (5, 6):
             with attempt(token):
-                async with store.kind.fenced(connection, final=False):
+                async with store.kind.fenced(connection, step="first"):
                     pass
         with pytest.raises(synod.StaleToken):
             async with store.kind.fenced(connection, key="/items/a", token=5):
@@ -68,44 +74,39 @@ async def test_a_retried_step_keeps_the_former_owner_out(store: Store) -> None:
 
 @each(*ONE_OF_EACH)
 async def test_steps_under_a_lock_are_applied_once(store: Store) -> None:
-    """Without a service, a new token marks a new attempt."""
     async with store.connect() as connection:
         for token, blocks in ((1, 1), (11, 2), (12, 3)):
             for number in range(blocks):
-                async with store.kind.fenced(connection, key="a", token=token, idempotency_key="1%", final=False):
+                async with store.kind.fenced(connection, key="a", token=token, idempotency_key="1%", step=f"{number}"):
                     await store.set_stock(connection, await store.stock(connection) + 10**number)
     assert await store.look() == 111
 
 
-def test_a_failed_step_keeps_its_number(connection: sqlite3.Connection) -> None:
+def test_a_failed_step_can_be_tried_again(connection: sqlite3.Connection) -> None:
     """The first attempt needs two tries for its step, and the second attempt needs one."""
     for divisors in ((0, 1), (1,)):
         with attempt():
             for divisor in divisors:
-                with contextlib.suppress(ZeroDivisionError), synod.fenced(connection, final=False):
+                with contextlib.suppress(ZeroDivisionError), synod.fenced(connection, step="divide"):
                     add(connection, 1 // divisor)
     assert add(connection, 0) == 1
 
 
-def test_a_retry_may_skip_a_conditional_step(connection: sqlite3.Connection) -> None:
-    """The step after it must not be taken for the one that the first attempt has committed."""
-    for fails in (True, False):
-        with attempt():
-            if not connection.execute("SELECT stock FROM items").fetchone()[0]:
-                with synod.fenced(connection, final=False):
-                    add(connection, 1)
-            if not fails:
-                with synod.fenced(connection, final=False):
-                    add(connection, 10)
-    assert add(connection, 0) == 11
+def test_a_step_without_a_name_is_refused(connection: sqlite3.Connection) -> None:
+    """Only a name shows which item a step has worked on. The first run fails, also without an idempotency key."""
+    for context, lock in ((attempt(), {}), (contextlib.nullcontext(), {"key": "a", "token": 1})):
+        with context, pytest.raises(synod.UserError, match="step="), synod.fenced(connection, final=False, **lock):
+            add(connection, 1)
+    with attempt(), synod.fenced(connection, final=False, step="add"):
+        assert add(connection, 1) == 1
 
 
-def test_a_step_is_recognized_after_a_release_has_moved_its_line(connection: sqlite3.Connection) -> None:
+def test_a_block_of_a_task_is_recognized_after_a_release_has_moved_its_line(connection: sqlite3.Connection) -> None:
     """Deployments cause retries."""
     for edit in ("", "    print(end='')\n"):
         names = {"synod": synod, "add": add}
-        exec(f"def pay(db):\n{edit}    with synod.fenced(db, final=False):\n        add(db, 1)", names)
-        with attempt():
+        exec(f"def pay(db):\n{edit}    with synod.fenced(db):\n        add(db, 1)", names)
+        with task_attempt():
             names["pay"](connection)
     assert add(connection, 0) == 1
 
@@ -129,7 +130,7 @@ def test_another_request_cannot_continue_the_steps(connection: sqlite3.Connectio
     """It has the same idempotency key and another body."""
 
     def step() -> None:
-        with synod.fenced(connection, final=False):
+        with synod.fenced(connection, step="first"):
             pass
 
     with attempt():
@@ -142,7 +143,7 @@ def test_a_step_is_not_stored_as_the_answer_of_its_request(connection: sqlite3.C
     """A retry must not mistake a step for a complete request."""
     query = "SELECT answer FROM synod_answers WHERE id = '1'"
     with attempt():
-        with synod.fenced(connection, final=False) as write:
+        with synod.fenced(connection, step="first") as write:
             write.answer = "step"
         assert connection.execute(query).fetchall() == []
         with synod.fenced(connection) as write:
@@ -151,16 +152,16 @@ def test_a_step_is_not_stored_as_the_answer_of_its_request(connection: sqlite3.C
 
 
 @pytest.mark.parametrize("is_new_release", [False, True])
-def test_a_step_is_not_taken_for_its_namesake(
+def test_a_block_of_a_task_is_not_taken_for_its_namesake(
     connection: sqlite3.Connection,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     is_new_release: bool,
 ) -> None:
-    """In a new release, the class may only have been renamed, but skipping the step could drop a write."""
+    """In a new release, the class may only have been renamed, but skipping the block could drop a write."""
 
     def release(*classes: str) -> Any:
-        method = " def create():\n  with synod.fenced(db, final=False): add(db, 1)\n"
+        method = " def create():\n  with synod.fenced(db): add(db, 1)\n"
         file, module = tmp_path / "".join(classes), ModuleType("checkout")
         file.write_text("".join(f"class {name}:\n{method}" for name in classes))
         vars(module).update(__file__=str(file), synod=synod, add=add, db=connection)
@@ -169,9 +170,9 @@ def test_a_step_is_not_taken_for_its_namesake(
         return module
 
     first = release("Reservations", "Payments")
-    with attempt():
+    with task_attempt():
         first.Reservations.create()
-    with attempt():
+    with task_attempt():
         if is_new_release:
             with pytest.raises(LocalProtocolError, match=r"Holds\.create.*Reservations\.create.*step="):
                 release("Holds").Holds.create()

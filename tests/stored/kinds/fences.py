@@ -43,8 +43,20 @@ class GuardRows(Kind):
                         pass
 
 
+UNFINISHED_STEPS = """
+SELECT resource, id FROM synod_answers s WHERE id LIKE '%#%.%#%' AND NOT EXISTS (SELECT 1 FROM synod_answers f
+WHERE f.resource = s.resource AND f.id || '#' = substr(s.id, 1, length(f.id)) || substr(s.id, length(f.id) + 2, 1))
+"""
+"""The query of the upgrade to 0.13.0, which lists the unnamed steps of unfinished requests."""
+
+
+def naming(place, name):
+    """Return the statement of that upgrade which gives a recorded step its name."""
+    return f"UPDATE synod_answers SET id = replace(id, '{place}', '={name}')"
+
+
 def create(connect, writer, *, has_outage):
-    """The record of a step names this module and its function, so they must keep their names."""
+    """The record of an unnamed step names its function, which must keep its name."""
     api = FastAPI()
 
     @api.post("/orders/{order}/pay")
@@ -58,7 +70,7 @@ def create(connect, writer, *, has_outage):
     @api.post("/orders/{order}/ship")
     async def ship(order: str):
         with contextlib.closing(connect()) as database:
-            with synod.fenced(database, final=False):
+            with synod.fenced(database, final=False, step=None if writer == "release" else "pack"):
                 database.execute("INSERT INTO log VALUES ('packed')")
             with synod.fenced(database, final=False, step="label") as label:
                 database.execute("INSERT INTO log VALUES ('labeled')")
@@ -110,6 +122,8 @@ class Answers(Kind):
         async with synod.connect(sample.cell) as cell:
             assert Table.decode((await cell.get("/shards/shop/table"))[0]).count == sample.recorded("shards")
 
+        assert len(self.execute(sample, UNFINISHED_STEPS)) == sample.is_since("0.3.0")
+        self.execute(sample, naming("#ship.1#1", "pack"))
         [[token]] = self.execute(sample, "SELECT max(token) FROM synod_fences")
         async with serving(create(lambda: self.connect(sample), "check", has_outage=False)) as http:
             answer = {"key": "/orders/17", "by": "release"}
@@ -130,7 +144,7 @@ class Answers(Kind):
 
 
 class StepsOfALoop(Kind):
-    """The record of an unnamed step has a digest of each variable that its block reads."""
+    """Unnamed steps are numbered. Once their rows have names, a retry continues after them."""
 
     since = "0.12.0"
 
@@ -139,7 +153,8 @@ class StepsOfALoop(Kind):
         with contextlib.closing(connect_to_sqlite(sample, "steps.db")) as database:
             database.execute("CREATE TABLE IF NOT EXISTS packed (item text)")
             for item in items:
-                with synod.fenced(database, key="order", token=token, idempotency_key="first", final=False):
+                step = None if sample.is_writing else item
+                with synod.fenced(database, key="order", token=token, idempotency_key="first", final=False, step=step):
                     database.execute("INSERT INTO packed VALUES (?)", [item])
             return [item for [item] in database.execute("SELECT item FROM packed ORDER BY item")]
 
@@ -147,8 +162,8 @@ class StepsOfALoop(Kind):
         assert self.pack(sample, 1, ["café", "milk"]) == ["café", "milk"]
 
     def check(self, sample):
-        from synod.base import LocalProtocolError
-
-        with pytest.raises(LocalProtocolError, match="its variable item has another value"):
-            self.pack(sample, 2, ["café", "tea"])
+        with contextlib.closing(connect_to_sqlite(sample, "steps.db")) as database, database:
+            assert len(database.execute(UNFINISHED_STEPS).fetchall()) == 2
+            database.execute(naming("#pack.1#1", "café"))
+            database.execute(naming("#pack.1#2", "milk"))
         assert self.pack(sample, 3, ["café", "milk", "tea"]) == ["café", "milk", "tea"]

@@ -83,6 +83,7 @@ class Run:
         "has_sent_write",
         "has_used_state",
         "has_written",
+        "headers_hash",
         "idempotency_key",
         "is_call",
         "key",
@@ -119,6 +120,8 @@ class Run:
         """A hash of the request, to recognize a different request with the same `Idempotency-Key`."""
         self.sender: Callable[[], str | None] | None = None
         """Returns a hash of the request's credentials, if another caller could guess its `Idempotency-Key`."""
+        self.headers_hash = ""
+        """A hash of the headers that a retry must repeat. It is empty if the `Idempotency-Key` is long enough to need none."""
         self.is_call = False
         """Whether this is a call of a keyed function with a derived idempotency key."""
         self.chain = (*chain, service + key)

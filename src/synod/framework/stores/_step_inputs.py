@@ -1,4 +1,4 @@
-"""Digests of the variables that an unnamed step reads. They show whether a retry has reached the step with the same item.
+"""Digests of the variables that a numbered block reads. They show whether a retry has reached the block with the same item.
 
 A digest must be equal in another process, so it covers only data. An object of an ORM counts as its primary key, because the earlier
 attempt has changed its other columns. Of other objects only the scalar fields count, because an object such as `self` may hold

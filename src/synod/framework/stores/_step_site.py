@@ -1,11 +1,11 @@
-"""Decides whether a retry may skip a numbered block, such as an unnamed step: it must be the same block, and work on the same item.
+"""Decides whether a retry may skip a numbered block (`Block.is_numbered`): it must be the same block, and work on the same item.
 
-The id of a step must survive a release, so it has only the function's bare name and the block's position. So the steps in
-`Reservations.create` and `Payments.create` have the same id. The exact site is recorded beside it, as `[module, qualified name,
-line, digest of the module's file, inputs]`. A record of another function is never accepted. Another line of the same function
-is accepted if the file has changed, because a release may have moved the step.
+The final blocks of a task are numbered in their order, so a retry that skips a conditional block gives its id to the next one.
+The exact site is recorded beside the answer, as `[module, qualified name, line, digest of the module's file, inputs]`. A record of
+another function is never accepted. Another line of the same function is accepted if the file has changed, because a release may
+have moved the block.
 
-A file is read when it is first needed. If a deployment has replaced it by then, the retry of a moved step is refused.
+A file is read when it is first needed. If a deployment has replaced it by then, the retry of a moved block is refused.
 """
 
 import functools
@@ -44,9 +44,7 @@ def check_site(block: Block, record: str) -> None:
 
 def difference_from(block: Block, record: str) -> str:
     """Return why the recorded step may have worked on another item than this block does, or "" if it is the same."""
-    if not (recorded := json.loads(record)[4:]):  # a stored row may lack the inputs
-        return ""
-    earlier = recorded[0]
+    earlier = json.loads(record)[4]
     if earlier is None or block.inputs is None:
         return "the source of its `with` statement is not available"
     changed = sorted(name for name, digest in block.inputs.items() if earlier.get(name, digest) != digest)

@@ -45,7 +45,7 @@ class Write[Answer = Any]:
     def was_applied(self) -> bool:
         """Whether an earlier attempt committed this block. If so, the block's writes are discarded.
 
-        This differs from `is_repeat` in a block with `final=False`, if the earlier attempt failed before its final block.
+        This differs from `is_repeat` in a block with `step=`, if the earlier attempt failed before its final block.
 
         `answer` is then the step's stored result. Once the request is complete, a step's `answer` is the request's
         result instead, as plain JSON data.

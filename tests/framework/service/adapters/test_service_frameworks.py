@@ -716,7 +716,7 @@ async def test_a_refused_block_does_not_speak_for_the_whole_request(local_hosts,
     def add(_request: Request) -> JSONResponse:
         with contextlib.closing(sqlite3.connect(tmp_path / "items.db", isolation_level=None)) as connection:
             if refused != "a service that does not check all writes":
-                with synod.fenced(connection, final=False):
+                with synod.fenced(connection, step="first"):
                     pass
             if refused == "another lock":
                 with synod.fenced(connection, key="stock", token=5):

@@ -205,7 +205,7 @@ async def test_this_version_and_the_previous_release_replay_the_records_of_each_
     path = previous_source() / "synod/framework/service/retries/_stored_response.py"
     old = runpy.run_path(str(path), run_name="synod.framework.service.retries.released")
     now = Fingerprint("whole", "request", "order-1", caller([(b"x-auth-token", b"ann")], "order-1"))
-    before = old["Fingerprint"](*now)
+    before = old["Fingerprint"](*now[:4])
     start, sent = {"status": 201, "headers": []}, asyncio.Queue()
     for record, fingerprint in (
         (old["StoredResponse"].of(record_of(now, start, b"body", 100), "order-1"), before),

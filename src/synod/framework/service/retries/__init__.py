@@ -5,6 +5,7 @@ lazy from ._idempotency import hide_automatic_key, ids_of
 lazy from ._lifetime import Lifetime, request_id
 lazy from ._request_calls import CURRENT_CALLS, NumberedCalls, RequestCalls
 lazy from ._retry_record import RetryRecord
+lazy from ._same_headers import HEADERS_HASH
 lazy from ._sent_writes import SentWrites
 lazy from ._stored_response import (
     BODY_BYTES_MAX,
@@ -19,6 +20,7 @@ lazy from ._stored_response import (
 __all__ = [
     "BODY_BYTES_MAX",
     "CURRENT_CALLS",
+    "HEADERS_HASH",
     "RECORD_BYTES_MAX",
     "RESULT_BYTES_MAX",
     "Fingerprint",

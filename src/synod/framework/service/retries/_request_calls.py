@@ -14,6 +14,8 @@ from synod.framework.runs import Run
 from synod.framework.service.kinds import Handler, Write
 from synod.runtime.contexts import uninherited
 
+from ._same_headers import SameHeaders
+
 _log = logging.getLogger("synod.state")
 
 CURRENT_CALLS: Final[ContextVar[RequestCalls | None]] = uninherited(ContextVar("synod_calls", default=None))
@@ -50,9 +52,17 @@ class RequestCalls:
     body_hash = ""
     has_responded = False
     is_over = False
+    _same_headers: SameHeaders | None = None
 
     def __init__(self, idempotency_key: str, write: Write, run: Run | None) -> None:
         self.idempotency_key, self.write, self.run = idempotency_key, write, run
+
+    @property
+    def headers_hash(self) -> str:
+        """The result of `SameHeaders.hash` for the request, or for the request that has caused this call."""
+        if self.run is not None:
+            return self.run.headers_hash
+        return "" if self._same_headers is None else self._same_headers.hash()
 
     async def serve(self, handler: Handler, send: Send) -> None:
         """Run a handler, whose calls then belong to this object.
@@ -94,16 +104,19 @@ class RequestCalls:
 
     def hashing(self, receive: Receive) -> Receive:
         """Hash the body of a request without a key as the application reads it, since that body is not buffered."""
-        if dict(self.write.headers).get(b"content-type", b"").lower().startswith(b"multipart/"):
-            return receive  # each attempt has another boundary
+        content_type = dict(self.write.headers).get(b"content-type", b"")
+        is_hashed = not content_type.lower().startswith(b"multipart/")  # each attempt has another boundary
         digest = hashlib.sha256()
-        self.body_hash = digest.hexdigest()
+        self.body_hash = digest.hexdigest() if is_hashed else ""
+        same_headers = self._same_headers = SameHeaders(self.idempotency_key, self.write)
 
         async def receive_and_hash() -> Message:
             message = await receive()
-            digest.update(message.get("body", b""))
-            if not message.get("more_body"):
-                self.body_hash = digest.hexdigest()
+            same_headers.search(part := message.get("body", b""))
+            if is_hashed:
+                digest.update(part)
+                if not message.get("more_body"):
+                    self.body_hash = digest.hexdigest()
             return message
 
         return receive_and_hash

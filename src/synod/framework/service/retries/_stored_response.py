@@ -1,8 +1,8 @@
 """The response that is stored with a write's state, so that a retry with the same `Idempotency-Key` gets it again.
 
 The format is one line of JSON, `[fingerprint, status, headers]`, followed by the body. The last header is
-`["synod-request", request, caller]`. The status is 0 if the response is not available. A record with only the fingerprint
-has no response either, and has `[request, is_complete]` in place of the body.
+`["synod-request", request, caller, headers_hash]`. The status is 0 if the response is not available. A record with only the
+fingerprint has no response either, and has `[request, is_complete]` in place of the body.
 
 If the response was streamed or too large, a retry gets 409 with `"applied": "yes"`, or `"perhaps"` if the request was
 interrupted. A retry that does not get its key has `"perhaps"` if the owner finds a stored response, or if another
@@ -47,12 +47,14 @@ class Fingerprint(NamedTuple):
         request: a hash of the request without its credentials, or `CallId.fingerprint`.
         idempotency_key: of the request. It is not stored.
         caller: the result of `caller_of`.
+        headers_hash: the result of `SameHeaders.hash`.
     """
 
     whole: str
     request: str
     idempotency_key: str
     caller: str = ""
+    headers_hash: str = ""
 
 
 def without_response(fingerprint: Fingerprint, *, is_complete: bool) -> bytes:
@@ -74,12 +76,12 @@ def record_of(fingerprint: Fingerprint, start: Message, body: bytes, body_bytes_
 
 
 def _head(fingerprint: Fingerprint, status: int, headers: list[tuple[str, str]]) -> bytes:
-    request = _REQUEST, fingerprint.request, fingerprint.caller
+    request = _REQUEST, fingerprint.request, fingerprint.caller, fingerprint.headers_hash
     return _to_json([fingerprint.whole, status, [*headers, request]]).encode() + b"\n"
 
 
 class StoredResponse(NamedTuple):
-    """A decoded record. `request` and `caller` are None if it lacks them, and `status` is 0 if it has no response."""
+    """A decoded record. The hashes are None if it lacks them, and `status` is 0 if it has no response."""
 
     whole: str
     request: str | None
@@ -88,6 +90,7 @@ class StoredResponse(NamedTuple):
     headers: list[list[str]]
     body: bytes
     caller: str | None = None
+    headers_hash: str | None = None
 
     @classmethod
     def of(cls, stored: bytes, idempotency_key: str) -> StoredResponse:
@@ -99,12 +102,13 @@ class StoredResponse(NamedTuple):
             return cls(whole, request, is_complete, 0, [], b"")
         status, headers = response
         hashes = headers.pop()[1:] if headers and headers[-1][0] == _REQUEST else []
-        request, caller = [*hashes, None, None][:2]
-        return cls(whole, request, True, status, headers, body, caller)
+        request, caller, headers_hash = [*hashes, None, None, None][:3]
+        return cls(whole, request, True, status, headers, body, caller, headers_hash)
 
     def check(self, fingerprint: Fingerprint) -> None:
-        """Raise `Problem` unless this is the record of the same request, with the same credentials."""
+        """Raise `Problem` unless this is the record of the same request, from the same caller."""
         if self.whole == fingerprint.whole and self.caller in (None, fingerprint.caller):
+            self.check_headers(fingerprint)
             return
         if self.request in (None, fingerprint.request):  # a refreshed token looks the same as another user
             raise Problem(
@@ -119,6 +123,17 @@ class StoredResponse(NamedTuple):
             "this Idempotency-Key was already used with a different path, query or body. This request was not applied. "
             "Use a new Idempotency-Key for each new request.",
         )
+
+    def check_headers(self, fingerprint: Fingerprint) -> None:
+        """Raise `Problem` if the record's request had other headers. An instance of 0.12.0 neither stores nor sends their hash."""
+        if self.headers_hash and fingerprint.headers_hash not in ("", self.headers_hash):
+            raise Problem(
+                422,
+                "this Idempotency-Key was already used with another host name or other headers, so the stored response "
+                "is withheld. If this is a retry, an earlier attempt has been processed. Read the resource instead of "
+                "sending the request again. Use a random UUID as the Idempotency-Key of each new request.",
+                applied=True,
+            )
 
     async def replay(self, send: Send) -> None:
         """Send the stored response.

@@ -2,6 +2,7 @@
 
     Idempotency-Key    synod-call-HASH-FUNCTION.POSITION   the request and the key; the function; the position among such calls
     Call-Fingerprint   ARGUMENTS.SENDER                    two hashes, with which the owner checks a stored result
+    Call-Headers       HASH                                of the request's headers, if its idempotency key is short
     Call-Order         NUMBER or NUMBER!                   see `CallOrder`
     Call-Kept          SECONDS or SECONDS!                 see `Lifetime`
     Call-Reads         JSON                                see `_read_results`
@@ -24,7 +25,14 @@ from synod.framework.http.asgi import Problem
 from synod.framework.http.peers import FUNCTIONS_PREFIX, Headers
 from synod.framework.runs import GENERATED_KEY_PREFIX, run_if_any
 from synod.framework.service.kinds import Write
-from synod.framework.service.retries import CURRENT_CALLS, Lifetime, RequestCalls, caller_of, fingerprint_of
+from synod.framework.service.retries import (
+    CURRENT_CALLS,
+    HEADERS_HASH,
+    Lifetime,
+    RequestCalls,
+    caller_of,
+    fingerprint_of,
+)
 
 from ._read_results import KEYS, READ_BYTES_MAX, READS, ReadResult, UnstoredReads
 from ._refusal import UNDONE, refusal_in
@@ -168,7 +176,10 @@ class CallIds:
     def headers_for(self, service: str, call: CallId) -> list[tuple[bytes, bytes]]:
         """Return the headers of a call that the current task makes now."""
         reads = self._reads[service].headers() if service in self._reads else []
-        return [*call.headers(), self._order().header(), Lifetime.of(self._write).header(), *reads]
+        headers = [*call.headers(), self._order().header(), Lifetime.of(self._write).header(), *reads]
+        if headers_hash := self._request.headers_hash:
+            headers.append((HEADERS_HASH, headers_hash.encode()))
+        return headers
 
     def note_response(
         self, service: str, call: CallId, sent: Headers, status: int, headers: Mapping[bytes, bytes], body: bytes

@@ -116,7 +116,7 @@ class ReadsFirst:
             return
         body = result.body.encode()
         start = {"status": 200, "headers": [(b"content-length", b"%d" % len(body))]}
-        fingerprint = Fingerprint("", result.fingerprint, result.idempotency_key)
+        fingerprint = Fingerprint("", result.fingerprint, result.idempotency_key, headers_hash=self._run.headers_hash)
         try:
             await entry.save(None, record_of(fingerprint, start, body, RESULT_BYTES_MAX))
         except NotApplied:  # concurrent calls of one request carry the same results

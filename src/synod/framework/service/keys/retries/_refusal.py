@@ -24,7 +24,7 @@ def refusal_in(status: int, headers: Mapping[bytes, bytes]) -> Problem | None:
     token there. Other causes of a 409 are a busy key, which has `Retry-After`, and a deadlock, which was not applied.
     """
     if status == 422:
-        cause = "this Idempotency-Key was already used with other content or credentials"
+        cause = "this Idempotency-Key was already used with other content, credentials or headers"
     elif status == 409 and b"retry-after" not in headers and headers.get(APPLIED_HEADER) != b"no":
         cause = "an earlier attempt of this request has made changes from which a retry cannot continue"
     else:

@@ -48,6 +48,8 @@ async def earlier_result(
     if own is not None and own.request is None:  # a stored record may lack the hashes of its call
         own.check(fingerprint)
         return own
+    if own is not None:
+        own.check_headers(fingerprint)
     if own is not None and _hashes(own)[0] == call.arguments:
         return own
     positions = range(max(call.position - REORDER_MAX, 0), call.position + (0 if own is None else REORDER_MAX + 1))
@@ -60,6 +62,7 @@ async def earlier_result(
                     "them. This call was not repeated. Make the calls to one key in a fixed order.",
                     applied=True,
                 )
+            moved.check_headers(fingerprint)
             return moved
     if own is not None:
         if _hashes(own)[1] != call.sender:
