@@ -5,6 +5,8 @@
     has used a table, and has not saved yet     is refused   may go on
     has not used a table, or has saved already  goes ahead   never restarts. A conflict says that the write stays
 
+A transaction function that was sent is retried after a conflict in any case, so the first row applies to it from its start.
+
 The refusal does not wait for a conflict, so it shows at the first run. `DistributedSystem` imports neither services nor tables, so
 both sides use this module. Start with `before_effect`.
 """

@@ -93,7 +93,6 @@ ROWS = [
     ("calm: iterator", lambda: iter([1, 2]), lambda a, left: list(a), None, "calm"),
     ("calm: debits a loaded record", Order, lambda a, left: increase(a, "total", -10), None, "calm loaded"),
     ("calm: appends to a loaded record", Order, lambda a, left: a.tags.append("x"), None, "calm loaded"),
-    ("calm: task appends to a loaded record", Order, lambda a, left: a.total, lambda a: a.tags.append("x"), "calm loaded"),
     ("csv reader", lambda: csv.DictReader(io.StringIO("a\n1\n")), lambda a, left: list(a), None, ""),
     ("file", lambda: io.StringIO("a"), lambda a, left: a.read(), None, ""),
     ("booking in a dict", lambda: {"ok": False}, lambda a, left: left and assign(a, "ok", True), None, ""),
@@ -141,6 +140,7 @@ ROWS = [
 ]  # fmt: skip
 
 LIMITS = {
+    "puts a loaded record": "refused",
     "calm: debits a loaded record": "refused",
     "calm: appends to a loaded record": "refused",
     "csv reader": "refused",

@@ -16,7 +16,6 @@ from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
 from framework.tables.argument_programs import LIMITS, ROWS, Job, Order, Stock
 from framework.tables.library_world import in_both
-from synod.framework._work import CURRENT_WORK
 
 
 class Store:
@@ -125,7 +124,6 @@ class Program:
 async def test_each_program_keeps_its_verdict(options, caplog):
     store, verdicts = Store(options), {}
     async with store.app.connect():
-        CURRENT_WORK.set(None)  # some programs share a loaded record with other code, whose change nothing saves
         for number, (name, *row) in enumerate(ROWS):
             verdicts[name] = await Program(store, number, *row).verdict(caplog)
     assert {name: verdict for name, verdict in verdicts.items() if verdict != "right"} == LIMITS

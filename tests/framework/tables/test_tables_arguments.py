@@ -325,6 +325,12 @@ class Bank:
                 await self.transact(self.accounts.add, Account(name=name, email=name))
             yield await self.accounts.get("ann")
 
+    async def send(self, function, account):
+        async def send():
+            function.send(account)
+
+        await self.transact(send)
+
     async def entries(self):
         return [account.entries for account in await self.accounts.find()]
 
@@ -346,37 +352,34 @@ async def test_a_change_to_a_loaded_argument_saves_nothing(synod_cell, caplog, c
     async def write():
         await bank.charge(ann)
 
-    async def send():
-        bank.charge.send(ann)
-
     async with bank.running() as ann, httpx.AsyncClient(transport=httpx.ASGITransport(bank.app)) as client:
         if caller == "script":
             await refused(bank.charge(ann))
         elif caller == "nested argument":
             await refused(bank.transact(lambda given: bank.charge.__wrapped__(given["all"][0]), {"all": [ann]}))
         elif caller == "send":
-            await bank.transact(send)
+            await bank.send(bank.charge, ann)
         else:
             assert (await client.request(caller, "http://bank/")).status_code == 500
-        await wait_until(lambda: "changed Account.entries in an argument" in f"{errors} {caplog.text}")
+        message = "changed Account.entries in an argument" if caller == "send" else "cannot be changed here"
+        await wait_until(lambda: message in f"{errors} {caplog.text}")
         assert await bank.entries() == [[], []]
 
 
-@pytest.mark.parametrize("how", ["put", "put a copy", "repeat", "delete", "taken", "caught", "elsewhere"])
-async def test_a_function_that_deals_with_its_loaded_argument_commits(synod_cell, how):
+@pytest.mark.parametrize("how", ["put", "put a copy", "repeat", "delete", "taken", "caught"])
+async def test_a_function_that_deals_with_its_sent_record_commits(synod_cell, how):
     bank = Bank()
 
     async def fail(account):
         account.email = "new"
         raise Refused
 
-    async def function(account):
+    @bank.app.transaction
+    async def function(account: Account):
         (await bank.accounts.get("bank")).entries.append(5)
         if how == "caught":
             with pytest.raises(Refused):
                 await bank.transact(fail, account)
-        elif how == "elsewhere":
-            await elsewhere(setattr, account, "email", "new")
         elif how == "taken":
             account.email = "bank"
             with pytest.raises(synod.Taken):
@@ -392,11 +395,10 @@ async def test_a_function_that_deals_with_its_loaded_argument_commits(synod_cell
 
     synod_cell.restart_transactions()
     async with bank.running() as ann:
-        await bank.transact(function, ann)
-        others = {"delete": [], "taken": [[]], "caught": [[]], "elsewhere": [[]]}.get(how, [[-5]])
+        await bank.send(function, ann)
+        await bank.app.run_calls()
+        others = {"delete": [], "taken": [[]], "caught": [[]]}.get(how, [[-5]])
         assert await bank.entries() == [*others, [5]]
-        if how == "elsewhere":
-            await bank.transact(bank.accounts.put, ann)
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
@@ -409,10 +411,9 @@ async def test_other_code_may_change_a_list_in_a_record_that_a_function_only_rea
 
     if is_restarted:
         synod_cell.restart_transactions()
-    async with bank.running() as ann:
-        await bank.transact(read, ann)
+    async with bank.running():
+        await bank.transact(read, ann := Account(name="ann"))
         assert (len(ann.entries), await bank.entries()) == (len(appended), [[], [3]])
-        await bank.transact(bank.accounts.put, ann)
 
 
 async def test_a_change_inside_a_record_that_is_not_saved_is_made_once(synod_cell):
@@ -429,13 +430,14 @@ async def test_a_change_inside_a_record_that_is_not_saved_is_made_once(synod_cel
 
 
 @pytest.mark.parametrize("is_early", [False, True])
-async def test_a_caught_error_excuses_only_the_changes_of_its_own_function(synod_cell, is_early):
+async def test_a_caught_error_excuses_only_the_changes_of_its_own_function(synod_cell, caplog, is_early):
     bank = Bank()
 
     async def fail(_account):
         raise Refused
 
-    async def function(account):
+    @bank.app.transaction
+    async def function(account: Account):
         account.email = "new" if is_early else account.email
         with pytest.raises(Refused):
             await bank.transact(fail, account)
@@ -443,6 +445,6 @@ async def test_a_caught_error_excuses_only_the_changes_of_its_own_function(synod
         (await bank.accounts.get("ann")).email = "another"
 
     async with bank.running() as ann:
-        with pytest.raises(synod.UserError, match="Pass the record's ID"):
-            await bank.transact(function, ann)
-        assert ann.email == "ann"
+        await bank.send(function, ann)
+        await wait_until(lambda: "Pass the record's ID" in caplog.text)
+        assert (await bank.accounts.get("ann")).email == "ann"

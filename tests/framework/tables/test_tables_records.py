@@ -11,13 +11,13 @@ from uuid import UUID, uuid4
 import fastapi
 import pytest
 from pydantic import BaseModel
+from synod.framework._work import CURRENT_WORK
 
 import synod
 from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options, zookeeper
 from framework.tables.library_world import Loan, Member, in_both, in_cell, library, rival
-from synod.framework._work import CURRENT_WORK
 from synod.framework.tables import _unsaved
 from synod.service import BadQuery
 

@@ -17,13 +17,13 @@ import fastapi
 import pytest
 from pydantic import BaseModel, ConfigDict, GetPydanticSchema, SecretStr
 from pydantic_core import core_schema
+from synod.framework._work import CURRENT_WORK
 
 import synod
 from framework.state.state_stores import few_shards, options, zookeeper
 from framework.tables.library_world import Loan, Member, in_cell, library
 from framework.tables.random_programs import CLASSES, IDS, SUMMED, Line, Model, Order, Refused, run_steps, shown
 from framework.tables.shop_world import Shop
-from synod.framework._work import CURRENT_WORK
 from synod.framework.state.models import _typed
 
 

@@ -1,4 +1,4 @@
-"""A write that changes a result of `state_of` as if that would save it fails, and saves nothing."""
+"""A write that changes a result of `state_of` fails, and saves nothing. After the response, the state is read-only."""
 
 import copy
 from dataclasses import dataclass
@@ -26,7 +26,8 @@ class Bank:
         self.app = synod.Service("bank", api, key="/accounts/{name}", state=True, atomic=atomic)
 
         @api.post("/accounts/{name}")
-        async def write():
+        async def write(background: fastapi.BackgroundTasks):
+            self.background = background
             await self._handler()
 
         @self.app.writes(key="/accounts/{name}")
@@ -79,21 +80,66 @@ def test_half_of_a_transfer_fails_whatever_the_recipient_has(atomic, what):
     assert bank.post(transfer) == (500, STORED, STORED)
 
 
-@pytest.mark.parametrize("use", ["hide", "label", "deep copy", "own state", "function"])
-def test_a_copy_may_build_a_response_or_be_passed_on(atomic, use):
-    async def handler():
-        bob = await bank.app.state_of("/accounts/bob")
-        if use == "hide":
-            synod.state()["city"] = "Oslo"  # as in a repeated request, that is no change
-            del bob["balance"]
-        elif use == "label":
-            synod.state()["city"], bob["city"] = "Rome", "***"
-        elif use == "deep copy":
-            copy.deepcopy(bob)["balance"] = 0
-        else:
-            bob["balance"] += 1
-            synod.state().update(bob) if use == "own state" else await bank.store("bob", bob)
+@pytest.mark.parametrize("caller", ["handler", "function"])
+def test_half_of_a_transfer_fails_beside_a_sent_call(atomic, caller):
+    async def transfer(name: str):
+        synod.state()["balance"] -= 30
+        (await bank.app.state_of("/accounts/bob"))["balance"] += 30
+        bank.store.send("carl", {})
 
     bank = Bank(atomic)
-    status, _, bob = bank.post(handler)
-    assert (status, bob) == (200, STORED | {"balance": 100 + (use == "function")})
+    function = bank.app.writes(key="/accounts/{name}")(transfer)
+    assert bank.post(lambda: transfer("ann") if caller == "handler" else function("dora")) == (500, STORED, STORED)
+
+
+def test_a_copy_that_equals_the_own_state_by_chance_is_not_saved(atomic):
+    async def reward():
+        synod.state()["balance"] += 10
+        (await bank.app.state_of("/accounts/bob"))["balance"] += 10
+
+    bank = Bank(atomic)
+    assert bank.post(reward) == (500, STORED, STORED)
+
+
+@pytest.mark.parametrize("use", ["deep copy", "dict", "part", "model", "function"])
+def test_a_change_that_is_saved_or_made_to_a_further_copy_succeeds(atomic, use):
+    async def handler():
+        bob = await bank.app.state_of("/accounts/bob")
+        if use == "deep copy":
+            copy.deepcopy(bob)["balance"] = 0
+        elif use == "dict":
+            bob["balance"] += 1
+            synod.state().update(bob)
+        elif use == "part":
+            synod.state()["partner"] = bob
+            bob["balance"] += 1
+        elif use == "model":
+            synod.set_state(account := await bank.app.state_of("/accounts/bob", Account))
+            account.balance += 1
+        else:
+            await bank.store("bob", bob | {"balance": 101})
+
+    bank, changed = Bank(atomic), STORED | {"balance": 101}
+    ann = {"dict": changed, "model": changed, "part": STORED | {"partner": changed}}.get(use, STORED)
+    assert bank.post(handler) == (200, ann, changed if use == "function" else STORED)
+
+
+@pytest.mark.parametrize("way", ["dict", "model", "earlier model", "set_state"])
+def test_a_background_task_cannot_change_the_state(atomic, way):
+    def later(account):
+        assert synod.state()["balance"] == 70
+        with pytest.raises(synod.UserError, match=r"cannot be changed here|after the response") as raised:  # noqa: PT012 -- one branch runs
+            if way == "dict":
+                synod.state()["balance"] = 0
+            elif way == "set_state":
+                synod.set_state(Account())
+            else:
+                (synod.state(Account) if way == "model" else account).balance = 0
+        refusals.append(raised.value)
+
+    async def handler():
+        (account := synod.state(Account)).balance -= 30
+        bank.background.add_task(later, account)
+
+    bank, refusals = Bank(atomic), []
+    assert (bank.post(handler), len(refusals)) == ((200, STORED | {"balance": 70}, STORED), 1)

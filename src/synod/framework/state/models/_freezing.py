@@ -20,6 +20,8 @@ UNKNOWN_ORIGIN: Final = sentinel("UNKNOWN_ORIGIN")
 type Undo = list[Callable[[], object]]
 """The steps that make some values writable again, with the very collections that they had. Take them from the end."""
 
+type _Method = Callable[[Freezer, Any, object], Any]
+
 
 class Freezer:
     """Makes values read-only.
@@ -75,7 +77,7 @@ class Freezer:
             self._undo.append(functools.partial(object.__setattr__, model, name, old))
 
     def _collection(self, value: Any, _origin: object) -> Any:
-        base = type(value)
+        base: Any = type(value)
         if base is (read_only := READ_ONLY_CLASSES[base]):
             return value
         frozen = base.__new__(read_only)
@@ -87,7 +89,7 @@ class Freezer:
         return frozen
 
     def _dict(self, value: Any, _origin: object) -> Any:
-        base = type(value)
+        base: Any = type(value)
         if base is (read_only := READ_ONLY_CLASSES[base]):
             return value
         frozen = base.__new__(read_only)
@@ -117,8 +119,7 @@ freeze: Final = Freezer().freeze
 """Makes a value read-only for good."""
 
 
-@functools.lru_cache(maxsize=1024)
-def _method_for(kind: Any) -> Callable[[Freezer, Any, object], Any] | None:
+def _choose_method(kind: Any) -> _Method | None:
     """Return the method of `Freezer` for the objects of a class, and let the class of a model refuse assignments."""
     # ruff: disable[SLF001] -- a table of this module's own methods
     if kind in READ_ONLY_CLASSES:
@@ -137,10 +138,13 @@ def _method_for(kind: Any) -> Callable[[Freezer, Any, object], Any] | None:
     # ruff: enable[SLF001]
 
 
-@functools.lru_cache(maxsize=1024)
-def _field_names(kind: type) -> tuple[str, ...]:
+def _list_fields(kind: type) -> tuple[str, ...]:
     has_extras = getattr(kind, "model_config", {}).get("extra") == "allow"
     return (*attribute_names(kind), "__pydantic_extra__") if has_extras else attribute_names(kind)
+
+
+_method_for: Final[Callable[[Any], _Method | None]] = functools.lru_cache(maxsize=1024)(_choose_method)
+_field_names: Final[Callable[[Any], tuple[str, ...]]] = functools.lru_cache(maxsize=1024)(_list_fields)
 
 
 def _forget_when_deleted(kind: Any) -> None:
