@@ -41,6 +41,9 @@ PER_ATTEMPT = (
 )
 
 
+LONG_KEY = "receipt-2027-01-10-1001"
+"""With a short key, all other headers would be compared too."""
+
 ORDER = "5e0c7a14-92bd-4c38-b6f1-0a9d3e72c845"
 
 
@@ -65,7 +68,7 @@ async def test_a_stored_response_goes_only_to_its_caller(kind, options):
     async with serving(open_shop(kind, **options).service) as client:
         for count, name in enumerate(CREDENTIALS.split(), 1):
             ann, bob, nobody, retry = [
-                await client.post("/items/a", headers=once(f"order-{count}") | login)
+                await client.post("/items/a", headers=once(f"{LONG_KEY}-{count}") | login)
                 for login in ({name: "ann"}, {name: "bob"}, {}, {name: "ann"})
             ]
             assert ann.text == retry.text == str(count), name
@@ -146,7 +149,7 @@ async def test_a_header_that_a_route_declares_identifies_the_caller(synod_cell, 
     guests = service.table("/guests/{x_guest}", Guest) if storage == "table" else None
     with contextlib.closing(sqlite3.connect(":memory:")) as db:
         async with serving(service) as client:
-            ann, bob, retry = [await post("1", player) for player in ("ann", "bob", "ann")]
+            ann, bob, retry = [await post(LONG_KEY, player) for player in ("ann", "bob", "ann")]
             assert (ann.json(), bob.status_code, retry.json()) == (1, 422, 1)
             key = str(uuid.uuid4())
             assert [(await post(key, player)).json() for player in ("old", "refreshed")] == [2, 2]
