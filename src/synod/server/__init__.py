@@ -22,6 +22,7 @@ lazy from ._memory_network import MemoryNetwork
 lazy from ._ports import free_ports
 lazy from ._replay import Replayed, replay, replay_command
 lazy from ._run import Server, event_loop, listening_socket, serve
+lazy from ._status import why_not_ready
 
 __all__ = [
     "CONFIG_HELP",
@@ -43,4 +44,5 @@ __all__ = [
     "replay",
     "replay_command",
     "serve",
+    "why_not_ready",
 ]

@@ -191,3 +191,28 @@ def test_git_ignores_the_directory(directory, tmp_path):
     subprocess.run(["git", "init", "-q"], cwd=tmp_path, check=True)
     with joined(directory):
         assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b""
+
+
+FULL_DISK = """
+import errno, os, pathlib, sys, synod
+from synod.server.embedded import PrivateCell
+
+def write_little(descriptor, data, offset, write=os.pwrite):
+    if len(data) > 8192:  # the small files fit, and a segment of the log does not
+        raise OSError(errno.ENOSPC, "No space left on device")
+    return write(descriptor, data, offset)
+
+os.pwrite = write_little
+try:
+    PrivateCell(pathlib.Path(sys.argv[1]))
+except synod.Unavailable as error:
+    print(error)
+"""
+
+
+@pytest.mark.slow
+def test_a_full_disk_is_named_in_a_program_that_configures_no_logging(directory):
+    command = [sys.executable, "-c", FULL_DISK, str(directory)]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+    assert "cannot start, because its disk is full" in result.stdout
+    assert "out of disk space" in result.stderr

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from synod.base import SynodError, split_address
+from synod.client import Unavailable
 from synod.core.storage import LOCK
 from synod.runtime.durable import edit_file
 from synod.runtime.files import read_file
@@ -93,8 +94,13 @@ class PrivateCell:
             return read_file(address_file).decode()
         self._replica_lock.acquire()
         replica = self._start_replica(port=None)
-        with replica.connect_blocking():  # a new session shows that the log is replayed
-            self.expire_disconnected()
+        try:
+            with replica.connect_blocking():  # a new session shows that the log is replayed
+                self.expire_disconnected()
+        except Unavailable:
+            if (reason := replica.why_not_ready()) is None:
+                raise
+            raise Unavailable(f"the private cell in {self._directory} cannot start, because {reason}") from None
         edit_file(address_file, replica.hosts)
         return replica.hosts
 

@@ -5,6 +5,7 @@ from typing import Any
 
 from synod.base._internal import BY_CLOCK_AT_EACH_START
 from synod.client._internal import PAUSABLE_SESSION_MS
+from synod.server import why_not_ready
 
 from ._local_cell import SESSION_TIMEOUT_MS_MIN, LocalCell, settle_connections
 
@@ -35,6 +36,18 @@ class PrivateReplica(LocalCell):
     def dashboard(self) -> str:
         """The URL of the HTTP port."""
         return f"http://{self._config.http}"
+
+    def why_not_ready(self) -> str | None:
+        """Return why the replica accepts no client, such as a full disk, or None if it does accept them."""
+
+        async def ask() -> str | None:
+            host = self._server.host
+            if not host.has_room:
+                return "its disk is full. Acknowledged writes are safe. Free some disk space, and start again"
+            return None if host.replica.can_read else why_not_ready(host.replica)
+
+        reason: str | None = self._runner.call(ask)
+        return reason
 
     def disconnected_pausable_sessions(self) -> set[int]:
         """Return the sessions of `PAUSABLE_SESSION_MS` whose clients have no connection."""
