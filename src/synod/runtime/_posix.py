@@ -212,7 +212,7 @@ def typed_path(text: str) -> str:
 
 
 def prepare_output() -> None:
-    """Let a command print any text. Here, the user's locale decides."""
+    """Let the terminal interpret color codes, which needs nothing here."""
 
 
 def unbuffered_writer(fd: int) -> Callable[[bytes], int]:
