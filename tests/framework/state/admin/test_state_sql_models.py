@@ -344,17 +344,34 @@ def test_a_mixed_column_can_be_shown_counted_and_copied(cell):
 def test_parquet_has_the_exact_sum_of_integers(cell, tmp_path):
     load({"/orders/1": {"cents": 2**53}, "/orders/2": {"cents": 1}})
     shaped(cell, "/orders/{}")
+    (tmp_path / "keys.csv").write_text("key,copy\n/orders/1,1\n/orders/2,2\n")
+    joined = "SELECT sum(cents) AS total, max(copy) AS copy FROM orders JOIN 'keys.csv' USING (key)"
     for query in (
         "COPY (SELECT 'all', sum(cents) FROM orders) TO 'sums.parquet'",
         "CREATE TABLE a AS SELECT sum(cents) FROM orders; COPY a TO 'sums.parquet'",
+        "COPY (SELECT [sum(cents)] FROM orders) TO 'sums.parquet'",
+        "COPY (SELECT {'a': [MAP {'b': sum(cents)::UHUGEINT}]} FROM orders) TO 'sums.parquet'",
+        "COPY (SELECT MAP {sum(cents): 1} FROM orders) TO 'sums.parquet'",
+        "COPY (SELECT union_value(n := sum(cents)) FROM orders) TO 'sums.parquet'",
+        "COPY (SELECT (1, sum(cents)) FROM orders) TO 'sums.parquet'",
+        "COPY (PIVOT (SELECT 'é' AS kind, cents FROM orders) ON kind USING sum(cents)) TO 'sums.parquet'",
+        f"/* é */ copy ({joined} -- ) TO\n) -- to\n to 'sums.parquet' (FORMAT parquet);",
+        f"EXPLAIN ANALYZE COPY ({joined}) TO 'sums.parquet'",
+        f"WITH done AS (COPY ({joined}) TO 'sums.parquet') FROM done",
+        f"CREATE VIEW copy AS {joined}; COPY main.copy TO 'sums.parquet'",
+        f"CREATE VIEW a AS {joined}; COPY \"a\" (total) TO 'sums.parquet'",
     ):
         assert "would round" in refusal(query)
         assert not (tmp_path / "sums.parquet").exists()
+    assert "would round" in refusal(f"CREATE TABLE a AS {joined}; EXPORT DATABASE 'all' (FORMAT parquet)")
     for select, total in {
         "sum(cents)::DECIMAL(38,0) FROM orders": 2**53 + 1,
         "sum(cents) FROM orders WHERE cents < 5": 1,
+        "[sum(cents), NULL] FROM orders JOIN 'keys.csv' USING (key) WHERE copy = 2": [1, None],
     }.items():
         assert values(f"COPY (SELECT {select}) TO 'sums.parquet'; FROM 'sums.parquet'") == [(total,)]
+    assert values(f"COPY ({joined}) TO 'sums.csv'; FROM 'sums.csv'") == [(2**53 + 1, 2)]
+    assert values(f"CREATE VIEW a AS {joined}; COPY a (copy) TO 'a.parquet'; FROM 'a.parquet'") == [(2,)]
 
 
 def test_factories_with_decimals_and_dicts_with_integer_keys(cell):

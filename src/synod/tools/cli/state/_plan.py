@@ -52,8 +52,7 @@ _MISTAKES_IN_SQL: Final = ("binder", "catalog", "parser")
 
 _WRITTEN_CAST: Final = re.compile(rb"::|(try_)?cast\b", re.IGNORECASE)
 
-_DOUBLE_EXACT_MAX: Final = 2**53
-"""A DOUBLE holds each integer up to this one exactly."""
+_TOKEN_START: Final = re.compile(rb"\w+|.", re.DOTALL)
 
 
 class Scan(NamedTuple):
@@ -82,6 +81,8 @@ def check_statement(database: DuckDBPyConnection, statement: str, *, scans: Coll
     plan = _plan_of(database, statement, scans)
     if plan["error"] and plan["error_type"] not in _MISTAKES_IN_SQL:
         _check_without_plan(database, statement)
+        for select in _selects_for_parquet(database, statement):
+            _check_parquet(database, select)
     # A node's `query_location` is an offset in the statement. But for a node from a view that an earlier statement has
     # created, it is an offset in the whole query.
     sources = (statement.encode(), usage.sql.encode())
@@ -89,7 +90,7 @@ def check_statement(database: DuckDBPyConnection, statement: str, *, scans: Coll
         _check_comparison(node, sources)
         _check_padded_struct(node, usage)
         if node.get("type") == "LOGICAL_COPY_TO_FILE" and node["function_name"] == "parquet":
-            _check_parquet(database, node)
+            _check_parquet(database, _select_of(database, node))
 
 
 # -- reading a plan -------------------------------------------------------------------------------------
@@ -241,24 +242,64 @@ def _check_padded_struct(node: _Node, usage: Usage) -> None:
 # -- Parquet --------------------------------------------------------------------------------------------
 
 
-def _check_parquet(database: DuckDBPyConnection, copy: _Node) -> None:
-    """Refuse a COPY to Parquet that would round an integer.
+def _check_parquet(database: DuckDBPyConnection, select: str) -> None:
+    """Refuse to write the rows of a query to Parquet if that would round an integer, also in a list, a STRUCT or a MAP.
 
     A sum of integers is a HUGEINT. Parquet lacks that type, so DuckDB writes a DOUBLE. Most sums are small enough for that, so
     this check runs the query, and looks for one that is not.
     """
-    columns = zip(copy["names"], copy["expected_types"], strict=True)
-    for position, (name, sql_type) in enumerate(columns, start=1):
-        if sql_type["id"] not in ("HUGEINT", "UHUGEINT"):
+    columns = database.execute(f"DESCRIBE FROM ({select})").fetchall()
+    for position, (name, sql_type, *_) in enumerate(columns, start=1):
+        if "HUGEINT" not in sql_type:
             continue
-        select = _select_of(database, copy)
-        column = f"#{position}"  # DuckDB's syntax for a column by its position
-        too_large = database.execute(f"FROM ({select}) WHERE abs({column}) > {_DOUBLE_EXACT_MAX} LIMIT 1").fetchall()
-        if too_large:
+        written = column = f"#{position}"  # DuckDB's syntax for a column by its position
+        for integer in ("HUGEINT", "UHUGEINT"):
+            written = f"replace_type({written}, NULL::{integer}, NULL::DOUBLE)"
+        is_rounded = f"TRY_CAST({written} AS {sql_type}) IS DISTINCT FROM {column}"
+        if database.execute(f"FROM ({select}) WHERE {is_rounded} LIMIT 1").fetchall():
             raise UserError(
                 f"Parquet would round the large integers in {printable(name)}. The file was not written. Cast them, as "
                 "in sum(cents)::DECIMAL(38,0)."
             )
+
+
+def _selects_for_parquet(database: DuckDBPyConnection, statement: str) -> Iterator[str]:
+    """Yield the query of each `COPY source TO file` that writes Parquet, in a statement that has no plan."""
+    import duckdb
+
+    text = statement.encode()  # the offsets count bytes
+    offsets = [offset for offset, kind in duckdb.tokenize(statement) if kind != duckdb.token_type.comment]
+    tokens = [(offset, _TOKEN_START.findall(text, offset, offset + len("COPY_"))[0].upper()) for offset in offsets]
+    for index, (start, word) in enumerate(tokens):
+        if word != b"COPY":
+            continue
+        *rest, (end, _) = _outside_parentheses([*tokens[index + 1 :], (len(text), b")")])
+        to = next((offset for offset, word in rest if word == b"TO"), None)
+        if to is None or not _writes_parquet(database, text[start:end].decode()):
+            continue
+        source = text[rest[0][0] : to].decode()
+        columns = next((offset for offset, word in rest[1:] if word == b"(" and offset < to), None)
+        if columns is None:  # a table, or a query in parentheses
+            yield f"FROM {source}"
+        else:
+            names = text[columns + 1 : max(offset for offset, _ in tokens if offset < to)].decode()
+            yield f"SELECT {names} FROM {text[rest[0][0] : columns].decode()}"  # noqa: S608 -- the user's own SQL
+
+
+def _outside_parentheses(tokens: list[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
+    """Yield the tokens of the current level, including each opening parenthesis, and the parenthesis that ends the level."""
+    depth = 0
+    for offset, word in tokens:
+        if depth == 0:
+            yield offset, word
+        depth += (word == b"(") - (word == b")")
+        if depth < 0:
+            return
+
+
+def _writes_parquet(database: DuckDBPyConnection, copy: str) -> bool:
+    [(_, steps)] = database.execute(f"EXPLAIN (FORMAT JSON) {copy}").fetchall()
+    return any(node.get("FORMAT") == "PARQUET" for node in _nodes(json.loads(steps)))
 
 
 def _select_of(database: DuckDBPyConnection, copy: _Node) -> str:
