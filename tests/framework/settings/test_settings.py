@@ -5,6 +5,7 @@ import json
 import logging
 from dataclasses import dataclass, field
 from datetime import timedelta
+from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Literal, NewType, TypeAliasType
 
@@ -191,6 +192,58 @@ async def test_values_are_checked_as_they_will_be_stored(cell):
     async with Settings(Plans, PATH, cell=cell) as plans:
         with pytest.raises(UserError, match='"1": 2'):
             await plans.change({"plans": {1: 2}})
+
+
+@dataclass(frozen=True)
+class Limits[Amount]:
+    by_plan: frozendict[str, Amount] = frozendict()
+    tiers: list[frozendict] | None = None
+
+
+@dataclass(frozen=True)
+class Quotas(Limits[int]):
+    pass
+
+
+async def test_a_dataclass_may_have_frozendicts_and_a_generic_base(cell):
+    async with Settings(Quotas, PATH, cell=cell) as quotas:
+        await quotas.change({"by_plan": frozendict(free=1), "tiers": [{"a": 2}]})
+        await quotas.change({"by_plan.paid": 5})
+        assert repr(quotas.now) == repr(Quotas(frozendict(free=1, paid=5), [frozendict(a=2)]))
+        with pytest.raises(UserError, match="by_plan"):
+            await quotas.change({"by_plan": {"free": "many"}})
+    with pytest.raises(UserError, match="Define a subclass"):
+        Settings(Limits[int], PATH, cell=cell)
+
+
+@dataclass
+class Account[Name]:
+    name: Name
+    password: SecretStr
+
+
+@dataclass(frozen=True)
+class Keys(Limits[SecretStr]):
+    pass
+
+
+@dataclass
+class Range[Bound]:
+    low: Bound
+
+
+def test_the_fields_of_a_generic_class_have_its_arguments():
+    """A secret in such a field stays out of the cell, and a decimal keeps its digits."""
+
+    class App(BaseModel):
+        account: Account[str] | None = None
+        keys: Keys | None = None
+        prices: Range[Decimal] | None = None
+
+    model = Model(App)
+    assert model.secret == {"account", "keys"}
+    prices = model.parse("prices", '{"low": 0.12345678901234567890}')
+    assert str(model.make({"prices": prices}).prices.low) == "0.12345678901234567890"
 
 
 def test_a_field_may_have_other_names():

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Annotated, Any
 
-from synod.runtime.annotations import aliased_types
+from synod.runtime.annotations import aliased_types, field_types
 
 from ._dump import DumpedModel, Mismatch, Place, are_plain, dump, is_model
 from ._load import load
@@ -31,6 +31,7 @@ class Constraint:
                 import pydantic
 
                 self._adapter = pydantic.TypeAdapter(annotation)
+                self._has_constrained_arguments = _has_constrained_arguments(annotation, ())
         except ImportError, NameError, TypeError, RuntimeError:
             warn_once(owner, name, "has an annotation whose constraints cannot be checked. Use a pydantic model")
 
@@ -51,6 +52,10 @@ class Constraint:
         import pydantic
 
         try:
+            if (
+                self._has_constrained_arguments
+            ):  # pydantic does not look into an object, and its class does not know the arguments
+                value = self._adapter.dump_python(value, round_trip=True, warnings=False)
             self._adapter.validate_python(value)
         except pydantic.ValidationError as error:
             return [(item["type"], item["msg"]) for item in error.errors()]
@@ -111,8 +116,7 @@ def _constraints_of(kind: Any) -> list[tuple[dataclasses.Field[Any], Constraint]
     constraints = []
     if not hasattr(kind, "__pydantic_validator__"):
         with contextlib.suppress(NameError):  # only pydantic can load such a class, and it checks the constraints
-            names = {name: item for name, item in vars(kind).items() if isinstance(item, type)}
-            hints = typing.get_type_hints(kind, localns=names | {kind.__name__: kind}, include_extras=True)
+            hints = field_types(kind, include_extras=True)
             for field in dataclasses.fields(kind):
                 hint: Any = hints[field.name]
                 if type(field.default).__name__ == "FieldInfo":
@@ -127,13 +131,21 @@ def is_constraint(item: object) -> bool:
     return any(base.__module__.startswith(("pydantic", "annotated_types")) for base in type(item).__mro__)
 
 
+def _has_constrained_arguments(kind: object, outer: tuple[object, ...]) -> bool:
+    """Whether a type contains a generic dataclass such as `Page[PositiveInt]`."""
+    if is_model(typing.get_origin(kind)):
+        return _has_constraints(kind, ())
+    parts = () if kind in outer else (*typing.get_args(kind), *aliased_types(kind))
+    return any(_has_constrained_arguments(part, (*outer, kind)) for part in parts)
+
+
 def _has_constraints(kind: Any, outer: tuple[object, ...]) -> bool:
     if kind in outer or is_model(kind):
         return False
     if any(map(is_constraint, getattr(kind, "__metadata__", ()))):
         return True
     parts = [*typing.get_args(kind), *aliased_types(kind)]
-    if isinstance(kind, type) and hasattr(kind, "__total__"):
+    if isinstance(origin := typing.get_origin(kind) or kind, type) and hasattr(origin, "__total__"):
         with contextlib.suppress(NameError):
-            parts += typing.get_type_hints(kind, include_extras=True).values()
+            parts += field_types(origin, include_extras=True).values()
     return any(part is not None and _has_constraints(part, (*outer, kind)) for part in parts)

@@ -3,11 +3,11 @@
 import dataclasses
 import types
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from synod.base import UserError
-from synod.runtime.annotations import aliased_types, annotated_names
+from synod.runtime.annotations import aliased_types, annotated_names, field_types
 
 from ._pydantic_parts import check_pydantic_class
 
@@ -84,9 +84,9 @@ def check_annotations(kind: type) -> None:
         ) from None
 
 
-def _hints(kind: type) -> dict[str, Any]:
+def _hints(kind: type) -> Mapping[str, Any]:
     try:
-        return typing.get_type_hints(kind)
+        return field_types(kind)
     except NameError, TypeError:  # an annotation refers to a class that is local to a function
         return {}
 

@@ -6,7 +6,7 @@ import functools
 import typing
 from collections.abc import Iterator
 
-from synod.runtime.annotations import aliased_types
+from synod.runtime.annotations import aliased_types, field_types
 
 from ._warnings import warn_once
 
@@ -53,7 +53,7 @@ def _annotations(model: type, name: str) -> list[object]:
     if name in fields:
         return [fields[name].annotation, *fields[name].metadata]
     with contextlib.suppress(NameError, TypeError):  # loading such a class reports its annotation
-        return [typing.get_type_hints(model, include_extras=True).get(name)]
+        return [field_types(model, include_extras=True).get(name)]
     return []
 
 

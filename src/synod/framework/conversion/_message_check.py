@@ -39,15 +39,22 @@ class ArrivalCheck:
     Args:
         class_names: of the models and enums that the type names anywhere.
         is_complete: whether the values have their time zones. They lack them while the member of a union is chosen.
+        verdicts: by the IDs of a form and a value, whether an earlier check has accepted that part.
     """
 
-    def __init__(self, class_names: set[str], *, is_complete: bool) -> None:
-        self._class_names, self._is_complete = class_names, is_complete
+    def __init__(
+        self, class_names: set[str], *, is_complete: bool, verdicts: Mapping[tuple[int, int], bool] = frozendict()
+    ) -> None:
+        self._class_names, self._is_complete, self._verdicts = class_names, is_complete, verdicts
 
     def check(self, form: Any, shape: Shape, value: Any, place: Place) -> None:
         """Raise `Mismatch` if a value is not what was sent."""
         if form is None or (type(value) in PLAIN and value == form and (shape is None or shape["is"] in PLAIN_KINDS)):
             return
+        if self._verdicts and (id(form), id(value)) in self._verdicts:
+            if self._verdicts[id(form), id(value)]:
+                return
+            raise Mismatch(place, "this part would change")
         value = without_root(value)
         self._check_kind(shape, value, place)
         if shape is not None:

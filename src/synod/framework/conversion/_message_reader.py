@@ -17,17 +17,15 @@ import typing
 from collections import abc
 from typing import Annotated, Any, Final
 
-from synod.runtime.annotations import aliased_types, signature_of
+from synod.runtime.annotations import aliased_types, field_types, signature_of, with_arguments
 
 from ._constraints import is_constraint
-from ._dump import PLAIN, Mismatch, Place, UnsupportedType, are_plain, dump, has_bytes, is_model
+from ._dump import PLAIN, Mismatch, Place, UnsupportedType, are_plain, has_bytes, is_model
 from ._fields import class_fields
-from ._load import COLLECTIONS, MAPPINGS, SCALARS, annotations_of_parts, closeness, load_as, validators
+from ._load import COLLECTIONS, MAPPINGS, SCALARS, annotations_of_parts, load_as, validators
 from ._message_check import ArrivalCheck
 from ._message_shape import PLAIN_KINDS, Shape, entry_shapes, item_shapes
-
-type Read = abc.Callable[[Any, Shape, Place], Any]
-"""Takes a form with JSON's exact types, its shape and its place. Returns the value, or raises `Mismatch`."""
+from ._unions import Read, Search, Union, read_union
 
 _QUALIFIERS: Final = (typing.Required, typing.NotRequired, typing.ReadOnly, typing.Final)
 
@@ -40,6 +38,15 @@ _ADVICE: Final = (
 )
 
 
+class _NoMember(Mismatch):
+    """No member of a union fits. Quoting the errors of inner unions whole would double the text at each level."""
+
+    def __init__(self, errors: list[Mismatch]) -> None:
+        reasons = (reason for error in errors for reason in getattr(error, "reasons", [str(error)]))
+        self.reasons: list[str] = [*dict.fromkeys(reasons)][:3]
+        super().__init__((), "; or ".join(self.reasons))
+
+
 class Reader:
     """Reads the values of one type.
 
@@ -48,11 +55,14 @@ class Reader:
     """
 
     def __init__(self, annotation: object) -> None:
-        class_names = _class_names(annotation, [])
-        self.arrival = ArrivalCheck(class_names, is_complete=True)
-        self._candidates = ArrivalCheck(class_names, is_complete=False)
-        self._named: dict[object, Read] = {}  # classes and aliases, which may contain themselves
-        self.read = self._plan(annotation, ())
+        self._class_names = _class_names(annotation, [])
+        self.arrival = ArrivalCheck(self._class_names, is_complete=True)
+        # Classes and aliases may contain themselves. The keys are the IDs of one and of its arguments, which need no hash.
+        self._named: dict[tuple[int, ...], tuple[Read, object]] = {}
+        try:
+            self.read = self._plan(annotation, ())
+        except RecursionError:  # as for a field of `Node[T]` that has the type `Node[list[T]]`
+            raise _unsupported(annotation, ()) from None
 
     def _plan(self, kind: Any, where: Place) -> Read:
         origin, inner = typing.get_origin(kind) or kind, typing.get_args(kind)
@@ -64,7 +74,9 @@ class Reader:
             return self._annotated(kind, where)
         if origin is types.UnionType:
             return self._union(inner, where)
-        if not isinstance(kind, abc.Hashable) or isinstance(kind, str | typing.ForwardRef | typing.TypeVar):
+        if isinstance(kind, typing.TypeVar):  # of a generic class without arguments
+            return self._union(kind.__constraints__ or (kind.__bound__ or Any,), where)
+        if not isinstance(kind, abc.Hashable) or isinstance(kind, str | typing.ForwardRef):
             raise _unsupported(kind, where)
         if hasattr(origin, "__pydantic_validator__"):
             return self._by_pydantic(kind, where)
@@ -74,64 +86,55 @@ class Reader:
             return self._collection(origin, inner, where)
         if origin in MAPPINGS:
             return self._dict(origin, inner, where)
-        is_named = (
-            aliased_types(origin) or typing.is_typeddict(origin) or (isinstance(origin, type) and is_model(origin))
-        )
-        if is_named and not inner:
+        if aliased_types(origin) or typing.is_typeddict(origin) or is_model(origin):
             return self._plan_once(kind, where)
-        return self._by_pydantic(kind, where)  # it also fills in the parameters of a generic class
+        return self._by_pydantic(kind, where)
 
     def _plan_once(self, kind: Any, where: Place) -> Read:
-        if kind not in self._named:
-            self._named[kind] = lambda form, shape, place: self._named[kind](form, shape, place)
+        key = tuple(map(id, (typing.get_origin(kind) or kind, *typing.get_args(kind))))
+        if key not in self._named:
+            self._named[key] = lambda form, shape, place: self._named[key][0](form, shape, place), kind
             try:
                 aliased = aliased_types(kind)
-                self._named[kind] = self._plan(aliased[0], where) if aliased else self._record(kind, where)
+                self._named[key] = self._plan(aliased[0], where) if aliased else self._record(kind, where), kind
             except UnsupportedType:
-                del self._named[kind]
+                del self._named[key]
                 raise
-        return self._named[kind]
+        return self._named[key][0]
 
     def _union(self, options: tuple[Any, ...], where: Place) -> Read:
         kinds = [option for option in options if option is not types.NoneType]
         members = [self._plan(kind, where) for kind in kinds]
-        names = [kind.__name__ if isinstance(kind, type) else None for kind in kinds]
-        allows_none = len(members) < len(options)
+        origins = [typing.get_origin(kind) or kind for kind in kinds]
+        names = [origin.__name__ if isinstance(origin, type) else None for origin in origins]
+        for_none = [_scalar(types.NoneType)] if len(members) < len(options) else members
 
-        def read(form: Any, shape: Shape, place: Place) -> Any:
-            if form is None and allows_none:
-                return None
-            if len(members) == 1:
-                return members[0](form, shape, place)
-            values, errors = [], []
-            # Only its own class can take a model. Trying the others would double the work at each level of a tree.
-            sent = shape["classes"][0] if shape is not None and shape["is"] == "model" else ""
-            namesakes = [member for member, name in zip(members, names, strict=True) if name == sent]
-            for member in namesakes or members:
-                try:
-                    values.append(member(form, shape, place))
-                except Mismatch as error:
-                    errors.append(error)
-            if not values:
-                raise Mismatch((), "; or ".join(map(str, errors[:3])))
-            return values[0] if len(values) == 1 else max(values, key=lambda value: self._rank(form, shape, value))
+        def candidates(form: Any, shape: Shape) -> list[Read]:
+            if form is None:
+                return for_none
+            if shape is None or shape["is"] != "model":
+                return members
+            # Only its own class can take a model, if the union has that class.
+            namesakes = [member for member, name in zip(members, names, strict=True) if name == shape["classes"][0]]
+            return namesakes or members
 
-        return read
+        return functools.partial(read_union, Union(members, candidates, self._rank, _NoMember))
 
-    def _rank(self, form: Any, shape: Shape, value: object) -> tuple[object, ...]:
+    def _rank(self, form: Any, shape: Shape, value: object, search: Search) -> tuple[object, ...]:
         """Prefer the member of a union that is unchanged, then the one of the sent class, and then the most similar one."""
         if shape is None or (shape["is"] in PLAIN_KINDS and "classes" not in shape):
             is_sent_class = type(value) is type(form)
         else:
             is_sent_class = type(value).__name__ == shape.get("classes", [shape["is"]])[0]
         try:
-            self._candidates.check(form, shape, value, ())
+            ArrivalCheck(self._class_names, is_complete=False, verdicts=search.verdicts).check(form, shape, value, ())
         except Mismatch:
             is_unchanged = False
         else:
             is_unchanged = True
+        search.verdicts[search.key(form, value)] = is_unchanged
         with contextlib.suppress(Mismatch):
-            return is_unchanged, is_sent_class, closeness(dump(value, keeps_bytes=True), form)
+            return is_unchanged, is_sent_class, search.closeness(value, form, keeps_bytes=True)
         return is_unchanged, is_sent_class, (False, 0)
 
     def _collection(self, origin: Any, inner: tuple[Any, ...], where: Place) -> Read:
@@ -170,11 +173,12 @@ class Reader:
 
         return read
 
-    def _record(self, kind: Any, where: Place) -> Read:
+    def _record(self, annotation: Any, where: Place) -> Read:
         """Plan a dataclass or a typed dictionary."""
+        kind = typing.get_origin(annotation) or annotation
         try:
-            nested = {name: item for name, item in vars(kind).items() if isinstance(item, type)}
-            hints = typing.get_type_hints(kind, localns=nested | {kind.__name__: kind}, include_extras=True)
+            declared = field_types(kind, include_extras=True)
+            hints = {name: with_arguments(hint, annotation) for name, hint in declared.items()}
         except (NameError, TypeError) as error:
             raise UnsupportedType(
                 where,
@@ -182,10 +186,10 @@ class Reader:
                 "level, outside `if TYPE_CHECKING:`",
             ) from None
         if typing.is_typeddict(kind):
-            return self._typed_dict(kind, hints, where)
+            return self._typed_dict(annotation, hints, where)
         fields = dataclasses.fields(kind)
-        if kind.__dict__.get("__parameters__") or any(is_constraint(field.default) for field in fields):
-            return self._by_pydantic(kind, where)  # such as `count: int = Field(gt=0)`
+        if any(is_constraint(field.default) for field in fields):
+            return self._by_pydantic(annotation, where)  # such as `count: int = Field(gt=0)`
         try:
             signature_of(kind).bind(**{field.name: None for field in fields if field.init})
         except TypeError as error:
@@ -216,11 +220,14 @@ class Reader:
 
         return read
 
-    def _typed_dict(self, kind: Any, hints: dict[str, Any], where: Place) -> Read:
+    def _typed_dict(self, annotation: Any, hints: dict[str, Any], where: Place) -> Read:
+        kind = typing.get_origin(annotation) or annotation
         parts = {name: self._plan(hint, (*where, name)) for name, hint in hints.items()}
         required = [name for name, hint in hints.items() if _is_required(hint, default=name in kind.__required_keys__)]
         extra_items, is_closed = kind.__extra_items__, kind.__closed__
-        read_extra = self._plan(Any if extra_items is typing.NoExtraItems else extra_items, where)
+        read_extra = self._plan(
+            Any if extra_items is typing.NoExtraItems else with_arguments(extra_items, annotation), where
+        )
 
         def read(form: Any, shape: Shape, place: Place) -> Any:
             if type(form) is not dict:

@@ -40,6 +40,9 @@ def write(value: object, place: Place) -> Any:
 
 def _checked(value: Any, form: Any, place: Place) -> Any:
     """Replace the form of each outermost model with one that preserves the model."""
+    if getattr(type(value), "__parameters__", ()) and _is_plain_dataclass(type(value)):
+        # Only the receiver knows the types of its fields.
+        return {key: _checked(form.objects[key], part, (*place, key)) for key, part in form.items()}
     if is_model(type(value)):
         return _form_of_model(value, form, place)
     if isinstance(value, Mapping) and not are_plain(value.values()):
@@ -51,6 +54,10 @@ def _checked(value: Any, form: Any, place: Place) -> Any:
         items = in_sent_order(value) if isinstance(form, Members) else value
         return [_checked(item, part, (*place, at)) for at, (item, part) in enumerate(zip(items, form, strict=True))]
     return form
+
+
+def _is_plain_dataclass(kind: object) -> bool:
+    return dataclasses.is_dataclass(kind) and not hasattr(kind, "__pydantic_validator__")
 
 
 def _form_of_model(model: Any, plain: Any, place: Place) -> Any:
@@ -101,7 +108,7 @@ def exact_writer(annotation: object) -> Write:
         return _list_writer(inner[0])
     if origin is dict and inner[0] is str:
         return _dict_writer(exact_writer(inner[1]))
-    if dataclasses.is_dataclass(kind) and not hasattr(kind, "__pydantic_validator__"):
+    if _is_plain_dataclass(kind):
         return _dataclass_writer(kind)
     classes = set(map(type, inner)) if origin is typing.Literal else {kind}
     is_plain = classes <= {*PLAIN, bytes}

@@ -16,7 +16,7 @@ from typing import Any, Final
 from synod.base import UserError, read_json
 from synod.formats.settings import paths
 from synod.framework.conversion import class_fields
-from synod.runtime.annotations import aliased_types
+from synod.runtime.annotations import aliased_types, field_types
 
 from ._defaults import GeneratedDefaults, restore
 from ._description import describe
@@ -44,6 +44,10 @@ class Model[T]:
     """
 
     def __init__(self, model: type[T]) -> None:
+        if dataclasses.is_dataclass(typing.get_origin(model)):
+            raise UserError(
+                f"Settings needs a class, and {model!r} is an alias. Define a subclass of it, and pass that."
+            )
         self._model = model
         self.name = model.__name__
         self._types: dict[str, Any] = {}
@@ -55,7 +59,7 @@ class Model[T]:
                 self._keys[name] = _input_name(name, field)
             self.required = frozenset(name for name, field in model.model_fields.items() if field.is_required())  # type: ignore[attr-defined]  # as above
         elif dataclasses.is_dataclass(model) and isinstance(model, type):
-            hints = typing.get_type_hints(model)
+            hints = field_types(model)
             self._types = {field.name: hints[field.name] for field in dataclasses.fields(model) if field.init}
             self._keys = {name: name for name in self._types}
             missing = dataclasses.MISSING
@@ -251,7 +255,7 @@ def _inside(kind: object) -> tuple[object, ...]:
         return tuple(field.annotation for field in kind.model_fields.values())
     if dataclasses.is_dataclass(kind) or issubclass(kind, dict | tuple):
         with contextlib.suppress(NameError, TypeError):  # it names a class that is local to a function
-            return tuple(typing.get_type_hints(kind).values())
+            return tuple(field_types(kind).values())
     return ()
 
 
@@ -259,7 +263,7 @@ def _has_secret(kind: object, above: tuple[object, ...] = ()) -> bool:
     """Whether a type is a secret, or has one inside: in a list, or as a field of another model."""
     if is_secret(typing.get_origin(kind) or kind):
         return True
-    inner = (*typing.get_args(kind), *_inside(kind), *aliased_types(kind))
+    inner = (*typing.get_args(kind), *_inside(typing.get_origin(kind) or kind), *aliased_types(kind))
     return any(_has_secret(one, (*above, kind)) for one in inner if one not in above and one is not kind)
 
 
@@ -282,9 +286,9 @@ def _is_only_text(kind: object) -> bool:
 def _is_plain(kind: object) -> bool:
     for one in _options(kind):
         origin, inner = typing.get_origin(one), typing.get_args(one)
-        if one in PLAIN or one in (type(None), list, dict) or origin is typing.Literal:
+        if one in PLAIN or one in (type(None), list, dict, frozendict) or origin is typing.Literal:
             continue
-        if origin not in (list, dict) or not all(map(_is_plain, inner)):
+        if origin not in (list, dict, frozendict) or not all(map(_is_plain, inner)):
             return False
     return True
 
@@ -300,8 +304,10 @@ def _fits(value: object, kind: object) -> bool:
             fits = isinstance(value, int) and not isinstance(value, bool)
         elif origin is list and inner:
             fits = isinstance(value, list) and all(_fits(item, inner[0]) for item in value)
-        elif origin is dict and inner:
-            fits = isinstance(value, dict) and all(_fits(k, inner[0]) and _fits(v, inner[1]) for k, v in value.items())
+        elif origin in (dict, frozendict):
+            fits = isinstance(value, dict | frozendict) and (
+                not inner or all(_fits(key, inner[0]) and _fits(item, inner[1]) for key, item in value.items())
+            )
         else:
             fits = isinstance(value, typing.cast("type", origin))
         if fits:
@@ -311,4 +317,17 @@ def _fits(value: object, kind: object) -> bool:
 
 def _converted(value: Any, kind: object) -> Any:  # noqa: ANN401 -- the value of any field
     """Return a whole number as a float where the field is one: JSON does not tell 5 from 5.0."""
-    return float(value) if kind is float else value
+    return float(value) if kind is float else _with_mappings(value, kind)
+
+
+def _with_mappings(value: Any, kind: object) -> Any:  # noqa: ANN401 -- as above
+    """Return a value that fits a type with each dictionary as the `dict` or `frozendict` that the type names."""
+    if not isinstance(value, list | dict | frozendict):
+        return value
+    option = next(one for one in _options(kind) if _fits(value, one))
+    build: Any = typing.get_origin(option) or option
+    if not (inner := typing.get_args(option)):
+        return build(value)
+    if isinstance(value, list):
+        return [_with_mappings(item, inner[0]) for item in value]
+    return build({key: _with_mappings(item, inner[1]) for key, item in value.items()})

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from synod.framework.conversion import alternatives, class_fields
+from synod.runtime.annotations import with_arguments
 
 _SCALARS: Final = (
     (type(None), "null"),
@@ -111,7 +112,7 @@ def _describe_plain(kind: Any, seen: dict[int, ShapeNode]) -> Shape:  # noqa: AN
             return shape
         node.fields.update(dict.fromkeys(getattr(origin, "model_computed_fields", ()), ANY))
         for member in fields:
-            node.fields[member.keys[0]] = _describe(member.annotation, seen)
+            node.fields[member.keys[0]] = _describe(with_arguments(member.annotation, kind), seen)
             node.aliases.update(dict.fromkeys((member.name, *member.keys), member.keys[0]))
         return (node,)
     if issubclass(origin, collections.abc.Mapping):

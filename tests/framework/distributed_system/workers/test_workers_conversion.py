@@ -4,6 +4,7 @@ import collections
 import dataclasses
 import datetime as dt
 import enum
+import functools
 import itertools
 import json
 import pathlib
@@ -11,6 +12,7 @@ import socket
 import sys
 import tracemalloc
 import uuid
+import zlib
 from collections.abc import Callable, Iterable, Sized
 from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
@@ -594,6 +596,96 @@ def test_a_value_that_repeats_a_long_text_is_refused_before_it_fills_the_memory(
         assert tracemalloc.get_traced_memory()[1] < 150 << 20
     finally:
         tracemalloc.stop()
+
+
+@dataclasses.dataclass
+class Grid:
+    rows: list[Any]
+
+
+@dataclasses.dataclass
+class Fork:
+    left: Any = None
+    right: Any = None
+
+
+class ModelGrid(BaseModel):
+    rows: list[list[int]]
+
+
+def doubled(double, times=100):
+    return functools.reduce(lambda value, _: double(value), range(times), 0)
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: [[0] * 8000] * 8000,
+        lambda: [[None] * 3000] * 3000,
+        lambda: [[[]] * 8000] * 8000,
+        lambda: [[10**4000] * 100] * 1000,
+        lambda: [[1 / 3] * 1400] * 1400,
+        lambda: [{"k" * 1000: 0}] * 100_000,
+        lambda: [Cat("x" * 1000)] * 100_000,
+        lambda: Grid([[0] * 8000] * 8000),
+        lambda: ModelGrid.model_construct(rows=[[0] * 8000] * 8000),
+        lambda: [DAY, [frozenset(range(8000))] * 8000],
+        lambda: doubled(lambda half: Fork(half, half)),
+        lambda: doubled(lambda half: {"the left half": half, "the right half": half}),
+    ],
+)
+def test_a_value_that_repeats_its_parts_is_refused_before_it_is_copied(make):
+    with pytest.raises(synod.UserError, match=r"has at least [\d,]+ bytes, and the limit is"):
+        encode_value(make(), "the value")
+
+
+def test_a_value_that_contains_itself_twice_is_not_called_large():
+    fork = Fork()
+    fork.left = fork.right = fork
+    with pytest.raises(synod.UserError, match="contains itself"):
+        payload_of(fork)
+
+
+def test_the_early_count_refuses_no_value_that_fits():
+    class Packed(BaseModel):
+        data: Annotated[bytes, pydantic.PlainSerializer(zlib.compress), pydantic.BeforeValidator(zlib.decompress)]
+
+    assert len(payload_of([[7] * 4000] * 4000)) > 32_000_000
+    assert len(payload_of(Packed(data=zlib.compress(bytes(40 << 20))))) < 1 << 20
+
+
+@dataclasses.dataclass
+class Link:
+    next: Link | None = None
+    day: dt.date = DAY
+
+
+class ModelLink(BaseModel):
+    next: ModelLink | None = None
+
+
+type Step = Annotated[Forward | Backward | None, Field(description="a step")]
+
+
+@dataclasses.dataclass
+class Forward:
+    next: Step
+
+
+@dataclasses.dataclass
+class Backward:
+    next: Step
+
+
+@pytest.mark.parametrize(
+    ("wrap", "kind"),
+    [(Link, Link), (lambda inner: ModelLink(next=inner), ModelLink), (Backward, Step), (lambda inner: [inner], list)],
+)
+def test_a_value_may_be_nested_200_levels_deep(wrap, kind):
+    value = functools.reduce(lambda inner, _: wrap(inner), range(200), None)
+    assert received(value, kind) == value
+    with pytest.raises(synod.UserError, match=r"nested|recursion limit"):
+        payload_of(wrap(value))
 
 
 # -- any value, sent to any type ------------------------------------------------------------------------

@@ -21,7 +21,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.conversion import JSON_OBJECTS, OMITTED_NOTES, notes_of_plain
+from synod.framework.conversion import JSON_OBJECTS, MESSAGE_DEPTH_MAX, OMITTED_NOTES, exceeding_size, notes_of_plain
 
 VALUE_BYTES_MAX: Final = 32 << 20
 
@@ -29,9 +29,6 @@ _UNCOUNTED_BYTES: Final = 64 << 10
 """So much of the JSON does not count, so that a picture of the maximum size still fits beside its options."""
 
 ENCODED_BYTES_MAX: Final = VALUE_BYTES_MAX + _UNCOUNTED_BYTES
-
-_DEPTH_MAX: Final = 200
-"""Leaves room below Python's recursion limit at both ends."""
 
 _LONG_TEXT_CHARS: Final = 1024
 
@@ -59,14 +56,9 @@ class _Invalid(Exception):
         self.fault, self.is_convertible, self.place = fault, is_convertible, ""
 
 
-class _TooLarge(Exception):
-    """The walk has passed the limit. It must stop, because a small value can refer to one long text many times."""
-
-
 class _Attachments(list[bytes]):
-    """The attachments of a value. `walked_bytes` counts them and the short strings, so it is less than the payload's size."""
+    """The attachments of a value."""
 
-    walked_bytes = 0
     has_names = False  # whether the walk has met an enum or a named tuple
 
 
@@ -79,13 +71,13 @@ def encode_value(value: object, called: str, notes: bytes = b"") -> list[bytes]:
     """
     attachments = _Attachments()
     try:
+        if size := exceeding_size(value, ENCODED_BYTES_MAX):
+            raise _too_large(called, f"at least {size:,}")
         text = _to_json(_detach(value, attachments, ())).encode()
     except _Invalid as invalid:
         place = f"{invalid.place[:200]} " if invalid.place else "it "
         fault = f"{called} is not JSON data or bytes: {place}{invalid.fault}."
         raise NotPlain(fault) if invalid.is_convertible else UserError(f"{fault} {_ADVICE}") from None
-    except _TooLarge:
-        raise _too_large(called, f"at least {attachments.walked_bytes:,}") from None
     except (ValueError, RecursionError) as error:  # a lone surrogate, or an integer with thousands of digits
         raise UserError(f"{called} is not JSON data or bytes: {error}. {_ADVICE}") from None
     if attachments.has_names and not notes:
@@ -114,12 +106,9 @@ def _too_large(called: str, size: str) -> UserError:
 
 def _detach(value: object, attachments: _Attachments, outer_ids: tuple[int, ...]) -> object:
     """Check a value, and return a copy that has placeholders. What they stand for is appended to `attachments`."""
-    if attachments.walked_bytes > ENCODED_BYTES_MAX:
-        raise _TooLarge
     if type(value) not in _NAMELESS_TYPES and not attachments.has_names:
         attachments.has_names = isinstance(value, enum.Enum) or (isinstance(value, tuple) and hasattr(value, "_fields"))
     if isinstance(value, str):
-        attachments.walked_bytes += len(value)
         if len(value) < _LONG_TEXT_CHARS:
             return value
         attachments.append(str.encode(value))
@@ -132,12 +121,11 @@ def _detach(value: object, attachments: _Attachments, outer_ids: tuple[int, ...]
         return value
     if isinstance(value, (bytes, bytearray, memoryview)):
         attachments.append(bytes(value))
-        attachments.walked_bytes += len(attachments[-1])
         return _BYTES_PLACEHOLDER
     if id(value) in outer_ids:
         raise _Invalid("contains itself", is_convertible=False)
-    if len(outer_ids) >= _DEPTH_MAX:
-        raise _Invalid(f"is nested more than {_DEPTH_MAX} levels deep", is_convertible=False)
+    if len(outer_ids) >= MESSAGE_DEPTH_MAX:
+        raise _Invalid(f"is nested more than {MESSAGE_DEPTH_MAX} levels deep", is_convertible=False)
     if isinstance(value, JSON_OBJECTS):
         return _detach_from_dict(value, attachments, (*outer_ids, id(value)))
     if isinstance(value, (list, tuple)):
