@@ -346,7 +346,7 @@ async def test_a_change_to_a_loaded_argument_saves_nothing(synod_cell, caplog, c
 
     @bank.api.get("/")
     async def read():
-        await refused(bank.charge(await bank.accounts.get("ann")))
+        await bank.charge(await bank.accounts.get("ann"))
 
     @bank.api.post("/")
     async def write():

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import subprocess
 import sys
+from typing import Annotated
 
 import fastapi
 import httpx
@@ -180,8 +181,8 @@ async def test_a_write_is_refused_with_postgresql_too(request, store, write):
         await shop.sell()
         await write(shop)
 
-    url = request.getfixturevalue("url")
-    async with Shop(url.replace("postgresql:", "postgresql+psycopg:"), state=url).running() as shop:
+    database = request.getfixturevalue("url")
+    async with Shop(database.replace("postgresql:", "postgresql+psycopg:"), state=database).running() as shop:
         assert REFUSAL in await shop.request(handler)
         assert (await shop.sold(), await shop.invoices()) == (0, 0)
 
@@ -248,7 +249,7 @@ async def test_a_dependency_commits_its_session_once_after_a_restart(synod_cell,
             session.commit()
 
     @shop.api.post("/buy")
-    async def buy(session: Session = fastapi.Depends(database)):
+    async def buy(session: Annotated[Session, fastapi.Depends(database)]):
         shop.runs += 1
         await shop.sell()
         session.execute(INSERT)

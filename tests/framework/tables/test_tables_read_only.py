@@ -297,7 +297,8 @@ async def test_put_of_an_earlier_read_undoes_nothing(store, model):
             await bank.change(deposit)
             with pytest.raises(synod.NotApplied, match="put would undo that"):
                 await bank.put(earlier)
-        assert (current := await bank.ann()).balance == 10
+        current = await bank.ann()
+        assert current.balance == 10
         await bank.transact(bank.users.delete, "ann")
         with pytest.raises(synod.NotApplied, match="put would undo that"):
             await bank.put(current)

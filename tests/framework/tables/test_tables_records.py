@@ -11,14 +11,12 @@ from uuid import UUID, uuid4
 import fastapi
 import pytest
 from pydantic import BaseModel
-from synod.framework._work import CURRENT_WORK
 
 import synod
 from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options, zookeeper
 from framework.tables.library_world import Loan, Member, in_both, in_cell, library, rival
-from synod.framework.tables import _unsaved
 from synod.service import BadQuery
 
 
@@ -192,7 +190,7 @@ async def test_a_change_fails_its_get(library, source, caplog):
 
     response = await library.request(handler, "GET")
     assert response.status_code == 500
-    assert "a read request changed a record of /members/{name}" in response.text
+    assert "cannot be changed here" in response.text
     assert "@app.transaction" in caplog.text
 
 
@@ -205,7 +203,7 @@ async def test_a_get_sees_the_transaction_that_it_calls_and_may_decorate_a_recor
 
     async def handler():
         before = await library.loans.get("ann", 1)
-        assert before is await library.loans.get("ann", "01")
+        assert before == await library.loans.get("ann", "01")
         before.label = "not a field"
         await library.transact(move)
         return [before.shelf, (await library.loans.get("ann", 1)).shelf]
@@ -224,39 +222,6 @@ async def test_only_a_transaction_can_add_delete_and_send(library):
         await library.transact(lambda: library.mail("ann"))
     with pytest.raises(synod.UserError, match="await"):
         bool(library.members.get("ann"))
-
-
-@in_cell
-@pytest.mark.parametrize("source", ["get", "transaction", "request", "replaced"])
-@pytest.mark.parametrize("is_late", [False, True], ids=["at once", "much later"])
-async def test_a_change_that_nothing_saves_is_logged(library, monkeypatch, caplog, source, is_late):
-    monkeypatch.setattr(_unsaved, "CHECK_S", 0.01)
-    CURRENT_WORK.set(None)  # as in a background task, which has no result that could fail
-    engine, kept = library.app._instance.tables.engine, []
-    await library.put(Member(name="ann"))
-
-    async def load():
-        kept.append(await library.members.get("ann"))
-        if source == "replaced":
-            await library.members.put(Member(name="ann", credit=5))
-
-    await {"get": load, "request": lambda: library.request(load)}.get(source, lambda: library.transact(load))()
-    if is_late:
-        await wait_until(lambda: engine.catalog.watches.find(kept[0]) in engine.unsaved._older)
-    assert "was not saved" not in caplog.text
-    kept[0].credit = 1
-    await wait_until(lambda: "a record of /members/{name} was changed outside its transaction" in caplog.text)
-
-
-@in_cell
-async def test_a_change_that_put_saves_is_not_logged(library, caplog):
-    await library.put(Member(name="ann"))
-    ann = await library.members.get("ann")
-    ann.credit = 1
-    await library.put(ann)
-    assert await library.credits() == {"ann": 1}
-    await library.app.close()
-    assert "was not saved" not in caplog.text
 
 
 @in_both

@@ -17,7 +17,6 @@ import fastapi
 import pytest
 from pydantic import BaseModel, ConfigDict, GetPydanticSchema, SecretStr
 from pydantic_core import core_schema
-from synod.framework._work import CURRENT_WORK
 
 import synod
 from framework.state.state_stores import few_shards, options, zookeeper
@@ -31,14 +30,6 @@ def lines_of(data):
     return [*data["lines"], *data["by_name"].values()]
 
 
-@contextlib.asynccontextmanager
-async def connected(shop):
-    """A random program changes lists that a replaced record shares, and overwrites those changes. A script would fail for that."""
-    async with shop.app.connect():
-        CURRENT_WORK.set(None)
-        yield
-
-
 def add_notes(data):
     """Give each line a field of a newer release."""
     for line in lines_of(data):
@@ -50,7 +41,7 @@ def add_notes(data):
 async def test_a_random_program_saves_what_a_model_with_deep_copies_has(synod_cell, classes, seed):
     rng, shop = random.Random(f"{classes} {seed}"), Shop(CLASSES[classes][0])
     model = Model(rng, CLASSES[classes])
-    async with connected(shop):
+    async with shop.app.connect():
         for number in range(40):
             noted = set()
             if number % 4 == 3 and classes != "extra":  # that class would show the notes
@@ -88,7 +79,7 @@ async def test_the_last_queries_of_a_random_program_equal_those_after_its_commit
             found = await answers()
         return found
 
-    async with connected(shop):
+    async with shop.app.connect():
         for _ in range(12):
             argument = model.new_order(rng.choice(IDS))
             steps = model.run(argument)

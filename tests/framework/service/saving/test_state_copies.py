@@ -83,13 +83,21 @@ def test_half_of_a_transfer_fails_whatever_the_recipient_has(atomic, what):
 @pytest.mark.parametrize("caller", ["handler", "function"])
 def test_half_of_a_transfer_fails_beside_a_sent_call(atomic, caller):
     async def transfer(name: str):
-        synod.state()["balance"] -= 30
+        synod.state()["balance"] = 70
         (await bank.app.state_of("/accounts/bob"))["balance"] += 30
         bank.store.send("carl", {})
 
+    async def call():
+        with pytest.raises(synod.SynodError, match="changed the result of state_of"):
+            await function("dora")
+        assert await bank.app.state_of("/accounts/dora") == {}
+
     bank = Bank(atomic)
     function = bank.app.writes(key="/accounts/{name}")(transfer)
-    assert bank.post(lambda: transfer("ann") if caller == "handler" else function("dora")) == (500, STORED, STORED)
+    if caller == "handler":
+        assert bank.post(lambda: transfer("ann")) == (500, STORED, STORED)
+    else:
+        assert bank.post(call) == (200, STORED, STORED)
 
 
 def test_a_copy_that_equals_the_own_state_by_chance_is_not_saved(atomic):
