@@ -8,6 +8,7 @@ how a store vouches for the result of a query  `_proofs`
 what a store does for a key's owner            `_store`
 the save of a write that holds its key         `_entry`
 stored calls, and why each is applied once     `_calls`
+the true outcome of an unconfirmed commit      `_submission`
 """
 
 lazy from ._calls import CALL_BYTES_MAX, CALLS_MAX, NEVER_MS, CallSender, CallTable, Delivery, read_functions
@@ -41,11 +42,13 @@ lazy from ._proofs import (
     voided_proofs,
 )
 lazy from ._store import RESPONSE_KEPT_S, Borrowed, Entry, EntryLoader, Holder, Identity, Loan, Slot, Store, kept_s_of
+lazy from ._submission import CURRENT_SUBMISSION, Submission, Unconfirmed
 
 __all__ = [
     "CALLS_MAX",
     "CALL_BYTES_MAX",
     "COMMIT_BYTES_MAX",
+    "CURRENT_SUBMISSION",
     "GUARDS",
     "NEVER_MS",
     "RESPONSE_KEPT_S",
@@ -76,7 +79,9 @@ __all__ = [
     "Statement",
     "Store",
     "StoredEntry",
+    "Submission",
     "TableContended",
+    "Unconfirmed",
     "Versioned",
     "are_unchanged",
     "confirm_proofs",

@@ -44,6 +44,7 @@ from synod.runtime.background import log_failure
 from ._plan import Backend, Fence, Plan, Versioned, guard_of, is_same_state
 from ._proofs import QueriesChanged, Search
 from ._store import Holder, Slot
+from ._submission import CURRENT_SUBMISSION, Inquiry, Unconfirmed
 
 COMMIT_BYTES_MAX: Final = 900_000
 """Of a commit, and of a group. A request to the cell may have 1 MiB."""
@@ -101,6 +102,7 @@ class Commit:
         released: the paths of fences that the commit deletes, which releases their locks. Only the cell can do that.
         is_followed: whether another commit is about to be submitted, for which its group should wait.
         on_sent: see `Plan.on_sent`. A group with queries omits it, because the store refuses those more often.
+        true_outcome: see `Submission.outcome`. None if nobody follows this commit.
     """
 
     __slots__ = (
@@ -116,6 +118,7 @@ class Commit:
         "responses",
         "searches",
         "size",
+        "true_outcome",
         "writes",
     )
 
@@ -141,6 +144,7 @@ class Commit:
         self.fences, self.released = fences, released
         self.is_followed = False
         self.on_sent: Callable[[], None] | None = None
+        self.true_outcome: asyncio.Future[bool | Inquiry | None] | None = None
 
     @property
     def has_effects(self) -> bool:
@@ -221,6 +225,8 @@ class Committer:
             )
             raise unsaved(TooLarge, cause, "Split the work into several transactions, or use Table.migrate.")
         commit.size, commit.ended = min(size, COMMIT_BYTES_MAX), self._loop.create_future()
+        if (submission := CURRENT_SUBMISSION.get()) is not None and commit.has_effects:
+            submission.outcome = commit.true_outcome = self._loop.create_future()
         self.pending.update(commit.writes)
         self._waiting.append(commit)
         if not commit.is_followed:
@@ -265,10 +271,14 @@ class Committer:
 
     async def _send(self, group: list[Commit]) -> None:
         outcomes: _Outcomes = {}
+        inquiry = None
         try:
             await self._apply(group, outcomes)
         except Exception as error:  # noqa: BLE001 -- nobody may wait forever
-            if isinstance(error, SynodError):
+            failure: SynodError
+            if isinstance(error, Unconfirmed):
+                failure, inquiry = OutcomeUnknown(*error.args), error.inquiry
+            elif isinstance(error, SynodError):
                 failure = error
             else:  # its text may quote the record of another caller
                 log_failure("a commit", error)
@@ -287,6 +297,8 @@ class Committer:
                     del self.pending[key]
             if not commit.ended.done():
                 commit.ended.set_result(None) if outcome is None else commit.ended.set_exception(outcome)
+            if commit.true_outcome is not None and not commit.true_outcome.done():
+                commit.true_outcome.set_result(inquiry if isinstance(outcome, OutcomeUnknown) else outcome is None)
 
     async def _apply(self, group: list[Commit], outcomes: _Outcomes) -> None:
         """Give every commit of a group its outcome, or raise an error for those that have none yet."""
@@ -304,6 +316,9 @@ class Committer:
                     await self.backend.write(plan)
                 elif plan.base or plan.searches:
                     await self._check(plan)
+            except Unconfirmed:
+                outcomes.update(losers)  # they were not sent
+                raise
             except QueriesChanged as changed:  # this always removes a commit, so it needs no limit
                 for commit in winners:
                     for search in filter(changed.searches.__contains__, commit.searches):

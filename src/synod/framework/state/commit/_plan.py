@@ -142,7 +142,7 @@ class Backend(Protocol):
         Raises:
             Conflict: a condition does not hold. `QueriesChanged` names the queries.
             NotApplied: nothing was saved for another reason.
-            OutcomeUnknown: the store did not confirm the write.
+            Unconfirmed: the store did not confirm the write.
         """
         ...
 
