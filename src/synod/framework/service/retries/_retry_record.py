@@ -4,6 +4,7 @@ from synod.framework.http.asgi import Send
 from synod.framework.runs import Run
 from synod.framework.service.kinds import Write
 from synod.framework.state.commit import Entry
+from synod.framework.tables.orm import wait_for_doubtful_sql
 
 from ._credentials import caller_of, fingerprint_of
 from ._lifetime import request_id
@@ -52,4 +53,5 @@ class RetryRecord:
     async def replay(self, record: StoredResponse, send: Send) -> None:
         """Respond with what `find` has returned. It raises the same error."""
         self._run.note_state_used()
+        await wait_for_doubtful_sql()
         await record.replay(send)

@@ -5,6 +5,7 @@ the attempt                                               its SQL
 runs again                                                rolled back
 is certainly not saved, and synod responds with an error  rolled back, because the client will retry
 is a sent call that has failed                            rolled back, because synod will retry
+may have been saved                                       held until that is known
 ends in any other way, also with an error of its view     committed, as without synod
 """
 
@@ -16,7 +17,7 @@ from synod.base import OutcomeUnknown
 from synod.framework._loops import running_loop, wait_on
 from synod.framework.http.asgi import layer_with
 from synod.framework.tables import Catalog, Phase, hook_caller
-from synod.framework.tables.orm import HeldSql
+from synod.framework.tables.orm import HeldSql, end_when_known
 
 from ._response import SavingResponse
 from ._table_attempt import TableAttempt
@@ -36,9 +37,11 @@ async def holding_sql(call: Callable[[], Awaitable[None]], response: SavingRespo
         is_joined = is_repeatable or (transaction is not None and transaction.is_joined)
         return is_joined and not run.blocks and not progress.has_effects
 
-    def note_escape() -> None:
+    def note_escape(what: str) -> None:
         if is_repeatable and not progress.has_effects:
             run.has_written = True
+            if transaction is not None:
+                transaction.note_effect(what)
 
     async def lose() -> None:
         if progress.phase is Phase.OPEN and progress.may_restart:
@@ -49,7 +52,7 @@ async def holding_sql(call: Callable[[], Awaitable[None]], response: SavingRespo
             wait_on(transaction.engine.loop, lose())
 
     call_hook = operator.call if transaction is None else hook_caller(transaction.engine)
-    sql = response.sql = HeldSql(call_hook, restart, may_restart, note_escape)
+    sql = response.sql = HeldSql(call_hook, restart, note_escape, may_restart)
     has_own_thread = layer_with(response.app, "get_response_async") is not None  # Django's handler
     with sql:
         async with contextlib.nullcontext() if has_own_thread else sql.own_thread():
@@ -57,8 +60,8 @@ async def holding_sql(call: Callable[[], Awaitable[None]], response: SavingRespo
                 await call()
             finally:
                 failure = response.saves.failure
-                is_unsaved = failure is not None or response.saves.is_delivery
-                is_lost = progress.restart_reason is not None or (
-                    is_unsaved and not isinstance(failure, OutcomeUnknown)
-                )
-                await sql.end_in_thread(is_lost=is_lost)
+                if isinstance(failure, OutcomeUnknown) and sql.is_open:
+                    end_when_known(sql)
+                else:
+                    is_unsaved = failure is not None or response.saves.is_delivery
+                    await sql.end_in_thread(is_lost=is_unsaved or progress.restart_reason is not None)

@@ -22,9 +22,14 @@ Nobody knows at its first write whether a view will use a table later, so every 
     was in a transaction already, as in `TestCase`   the attempt is a savepoint in that transaction
     is the victim of a deadlock over held locks      the attempt restarts, or else it escapes and repeats the statement
 
-The threads of an attempt share one held transaction for each database, so that each sees the rows of the others. Holding is impossible
-if two of them need that transaction at once, and pointless if the attempt cannot restart any more. The attempt then *escapes*:
-everything is committed, Django works as it does without synod, and the attempt must not run again.
+Holding is exact only for a statement that cannot tell whether it shares its transaction with earlier or later ones. `Effect` lists
+the ways in which it can, such as `now()` and `SET LOCAL`. Such a statement or block is held only while it has the transaction to
+itself. Where that is impossible, the attempt *escapes*: everything is committed, Django works as it does without synod, and the
+attempt must not run again. If that would commit a write of an attempt that has used a table, the statement is refused instead.
+
+The threads of an attempt share one held transaction for each database, so that each sees the rows of the others. If two of them
+need that transaction at once, the attempt escapes without a refusal, because that depends on timing. It also escapes if it cannot
+restart any more, which makes holding pointless.
 """
 
 # ruff: noqa: ANN401 -- objects of Django
@@ -36,17 +41,22 @@ import importlib.util
 import logging
 import sys
 import threading
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import Context, ContextVar, copy_context
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final
 
+from synod.base import UserError
+from synod.framework._effects import before_effect
 from synod.framework._loops import running_loop
+from synod.framework.state.commit import CURRENT_SUBMISSION, Submission
 from synod.runtime.contexts import uninherited
 
-from ._held_transaction import HeldTransaction, Twin
-from ._statements import Write, check_constraints, is_deadlock, write_of
+from ._held_transaction import BROKEN, HeldTransaction, Twin, reset_cursor
+from ._postgres import Definitions, has_plain_blocks, is_deadlock
+from ._sqlite import Rollbacks
+from ._statements import Effect, parse, text_of
 
 type Hook = Callable[[], object]
 
@@ -56,10 +66,19 @@ type _DeferredHook = tuple[Context, Hook, bool]
 CURRENT_SQL: Final[ContextVar[HeldSql | None]] = uninherited(ContextVar("synod_sql", default=None))
 """Where the patches find the `HeldSql` of the attempt that is running."""
 
+
 _log = logging.getLogger("synod.state")
 
 _VENDORS: Final = ("sqlite", "postgresql", "mysql")
 """The databases whose transactions can be held, because they have `BEGIN` and `RELEASE SAVEPOINT`."""
+
+_SCHEMAS: Final[dict[str, type[Definitions | Rollbacks]]] = {"postgresql": Definitions, "sqlite": Rollbacks}
+
+_CHANGES: Final = Effect.WRITES | Effect.SETS
+"""What a lost attempt must undo."""
+
+_OWN_TRANSACTION: Final = "SQL that needs its own transaction, as CALL and now() do"
+_AFTER_LINGERING: Final = "SQL that follows a transaction with its own settings or locks, as with SET LOCAL"
 
 
 @dataclass
@@ -75,13 +94,13 @@ class _Block:
     Attributes:
         held: the transaction of a held block; None for the other kinds.
         outer_hook_count: how many hooks an outer block had before the attempt; None for the other kinds.
-        writes: what the block has written since its last commit or rollback.
-        is_empty: whether the database's transaction has had no statement yet.
+        effects: of its statements since its last commit or rollback.
+        is_empty: whether it has had no statement since then.
     """
 
     held: HeldTransaction | None = None
     outer_hook_count: int | None = None
-    writes: set[Write] = field(default_factory=set)
+    effects: Effect = Effect.NONE
     is_empty: bool = True
 
 
@@ -91,35 +110,34 @@ class HeldSql:
     Args:
         transact: calls a hook after the attempt, so that the hook can still use tables and send tasks.
         restart: is called after a deadlock. It raises `Restart`, unless the code does not expect to run again.
+        note_escape: is called with a description when the attempt escapes, and must forbid its restart.
         may_restart: returns whether the attempt can still be lost.
-        note_escape: is called when the attempt escapes, and must forbid its restart.
 
     Attributes:
         is_open: whether writes are still held. That ends with an escape or with `end`.
-        has_escaped: whether a write was committed before the end of the attempt.
-        written: the names of the tables that the attempt has written.
+        submission: the attempt's latest commit of records.
     """
 
     def __init__(
         self,
         transact: Callable[[Hook], object],
         restart: Callable[[], None],
+        note_escape: Callable[[str], None],
         may_restart: Callable[[], bool] = lambda: True,
-        note_escape: Callable[[], None] = lambda: None,
     ) -> None:
         self._transact = transact
         self._restart = restart
         self._may_restart = may_restart
-        self._note_escape = note_escape
+        self._note_escape = functools.partial(note_escape, "SQL that Django's database has committed")
         self._lock = threading.RLock()  # the attempt may use the ORM in several threads
         self._held: dict[object, HeldTransaction] = {}  # by `_database_of`
         self._blocks: dict[Any, _Block] = {}  # by connection; each thread has its own connections
+        self._schemas: dict[str, Definitions | Rollbacks] = {}  # by alias
         self._hooks: list[_DeferredHook] = []
         self._is_lost = False  # whether `end` has decided to roll back
         self._has_run_statement = False
         self.is_open = True
-        self.has_escaped = False
-        self.written: set[str | None] = set()
+        self.submission = Submission()
 
     @staticmethod
     def is_wanted() -> bool:
@@ -159,79 +177,120 @@ class HeldSql:
 
     def execute[T](self, cursor: Any, sql: object, execute: Callable[[], T]) -> T:
         """Run a statement of the application."""
-        connection = cursor.db
-        if not self.is_open and connection not in self._blocks:
-            return execute()
-        self._has_run_statement = True
-        write = write_of(sql)  # None for a statement that only reads
-        if write is not None:
-            self.written.add(write.table)
         try:
-            if connection.autocommit:
-                return self._execute_in_autocommit_mode(cursor, write, execute)
-            self._prepare_in_block(cursor, write)
-            return execute()
+            with self.statement(cursor, sql):
+                return execute()
         except Exception as error:
             if not (self.is_open and is_deadlock(error)):
                 raise
             self._restart()  # returns only if the attempt cannot restart
             # In autocommit mode, the earlier statements still have their locks only because synod holds them.
-            is_caused_by_holding = connection.autocommit and bool(self._held)
+            is_caused_by_holding = cursor.db.autocommit and bool(self._held)
             if not is_caused_by_holding:
                 raise
-        return self._escape_and_repeat(cursor, execute)
-
-    def _execute_in_autocommit_mode[T](self, cursor: Any, write: Write | None, execute: Callable[[], T]) -> T:
-        """Run a statement in the held transaction, which the first write begins. Without one, just run the statement."""
-        connection = cursor.db
         with self._lock:
-            held = self._join_or_escape(connection)
-            if held is None and write is not None:
-                held = self._hold_or_escape(connection)
-            if held is not None:
-                held.adopt(cursor)  # another thread may have begun the transaction
-                return held.run_alone(execute, write)
+            self._escape()  # releases those locks
+        reset_cursor(cursor)
         return execute()
 
-    def _prepare_in_block(self, cursor: Any, write: Write | None) -> None:
+    @contextlib.contextmanager
+    def statement(self, cursor: Any, sql: object) -> Iterator[None]:
+        """Surround a statement. In autocommit mode, it runs in the held transaction, which the first change begins."""
+        connection = cursor.db
+        if not self.is_open and connection not in self._blocks:
+            yield
+            return
+        self._has_run_statement = True
+        text = text_of(sql, connection.connection)
+        with self._lock:
+            if not connection.autocommit:
+                self._prepare_in_block(cursor, self._effects_of(text, connection))
+            elif (joined := self._prepare_in_autocommit_mode(connection, text)) is not None:
+                held, effects = joined
+                held.adopt(cursor)  # another thread may have begun the transaction
+                with held.alone(cursor, effects):
+                    yield
+                return
+        yield
+
+    def each_row[T](self, connection: Any, rows: Iterable[T]) -> Iterable[T]:
+        """Return the values for an `executemany` that is running."""
+        is_alone = self.is_open and connection.autocommit and connection.vendor == "sqlite"
+        held = self._held.get(_database_of(connection)) if is_alone else None
+        return rows if held is None else held.one_by_one(rows)
+
+    def _effects_of(self, text: str, connection: Any) -> Effect:
+        statement = parse(text, connection.vendor)
+        kind = _SCHEMAS.get(connection.vendor)
+        if kind is None or connection.needs_rollback or not (self._held or self._may_restart()):
+            return statement.effects
+        schema = self._schemas.setdefault(connection.alias, kind())
+        return schema.effects_of(statement, Twin(connection).connection)
+
+    def _prepare_in_autocommit_mode(self, connection: Any, text: str) -> tuple[HeldTransaction, Effect] | None:
+        """Return the held transaction in which a statement must run, with its effects, or None if it runs as without synod."""
+        held = self._join_or_escape(connection)
+        if not self.is_open:
+            return None
+        effects = self._effects_of(text, connection)
+        if effects & (Effect.ESCAPES | Effect.UNWRAPPED) or (held is not None and Effect.BEGINS in effects):
+            self._escape_or_refuse(effects, _OWN_TRANSACTION)
+            return None
+        if held is None and effects & _CHANGES:
+            held = self._hold_or_escape(connection, effects)
+        return None if held is None else (held, effects)
+
+    def _prepare_in_block(self, cursor: Any, effects: Effect) -> None:
         """Prepare the connection's block for a statement, and note the statement in it."""
         connection = cursor.db
+        if connection.needs_rollback:  # Django refuses the statement
+            return
         block = self._blocks.get(connection)
+        held = None if block is None else block.held
+        # Without `atomic`, a block goes on after its commit.
+        if Effect.ESCAPES in effects or (held and (Effect.BEGINS in effects or Effect.LINGERS in held.effects)):
+            self._escape_or_refuse(effects, _OWN_TRANSACTION)
+            if block is not None and (block.is_empty or effects & (Effect.COMMITS | Effect.ROLLS_BACK)):
+                self._make_real(connection, block, effects)
         if block is None:  # `begin_block` has not seen it, so it is an outer block
-            if connection.needs_rollback or not connection.features.uses_savepoints:
+            if not self.is_open or not connection.features.uses_savepoints:
                 return
             Twin(connection).begin_attempt()  # the savepoint to which a lost attempt returns
             block = _Block(outer_hook_count=len(connection.run_on_commit))
             self._blocks[connection] = block
         elif block.held is not None:
             block.held.adopt(cursor)
-        elif block.is_empty and connection.vendor == "sqlite":
+        elif block.is_empty and connection.vendor == "sqlite" and self.is_open:
             Twin(connection).begin_attempt()  # if the block is held later, SQLite undoes it with this savepoint
         block.is_empty = False
-        if write is not None:
-            block.writes.add(write)
+        block.effects |= effects & Effect.ANY
 
-    def _escape_and_repeat[T](self, cursor: Any, execute: Callable[[], T]) -> T:
-        """Resolve a deadlock: commit the held writes, which releases their locks, and run the failed statement again."""
-        with self._lock:
-            self._escape()
-        # `adopt` may have moved the cursor to the connection of another thread. Move it back.
-        cursor.cursor = cursor.db.create_cursor(getattr(cursor.cursor, "name", None))
-        return execute()
+    def _make_real(self, connection: Any, block: _Block, effects: Effect) -> None:
+        """After an escape, commit the transaction of a held block, and continue the block in a transaction of its own."""
+        if (held := block.held) is not None:
+            if Effect.ROLLS_BACK in effects:
+                held.return_to_mark()
+            block.held = None
+            self._end_transactions()
+            Twin(connection).begin_block()
 
     # -- blocks ---------------------------------------------------------------------------------------
     # `transaction.atomic()` calls `begin_block`, then `commit` or `roll_back`, and then `end_block`.
 
     def begin_block(self, connection: Any, begin: Callable[[], None]) -> None:
         """Leave autocommit mode. This begins a held block if there is a held transaction, and otherwise a real block."""
+        self._has_run_statement = True
         with self._lock:
             held = self._join_or_escape(connection)
-            if held is not None:
+            if held is not None and held.vendor == "postgresql" and not has_plain_blocks(connection):
+                self._escape_or_refuse(Effect.NONE, "a block with its own isolation level")
+            elif held is not None:
                 held.mark()
                 connection.autocommit = False  # only Django's view changes
                 self._blocks[connection] = _Block(held)
                 return
-        begin()
+        with CURRENT_SQL.set(None):  # Django sends SQLite's `BEGIN` as a statement
+            begin()
         if self.is_open:
             self._blocks[connection] = _Block()
 
@@ -245,20 +304,21 @@ class HeldSql:
             # First decide whether the block's writes are held.
             if block.outer_hook_count is not None:  # holding it would hold the caller's own writes too
                 del self._blocks[connection]
-                if block.writes:
+                if block.effects & _CHANGES:
                     self._escape()
             elif block.held is not None:
-                block.held.check(block.writes)
-            elif block.writes:  # a real block, which becomes a held one
-                if self._may_hold(connection):
-                    check_constraints(Twin(connection).connection, block.writes)
-                block.held = self._hold_or_escape(connection)
-            block.writes.clear()
+                block.held.confirm(block.effects)
+            elif block.effects & _CHANGES:  # a real block, which becomes a held one
+                try:
+                    block.held = self._hold_or_escape(connection, block.effects)
+                except UserError:  # Django rolls back only after an error of the database
+                    connection.rollback()
+                    raise
+            block.effects, block.is_empty = Effect.NONE, True
 
             # Then commit, or pretend to.
             if block.held is None:
                 commit()
-                block.is_empty = True
             else:
                 block.held.mark()
                 connection.run_commit_hooks_on_set_autocommit_on = True  # as Django's own `commit` does
@@ -275,13 +335,12 @@ class HeldSql:
         if block is None:
             roll_back()
             return
-        block.writes.clear()
+        block.effects, block.is_empty = Effect.NONE, True
         if block.held is not None:
             block.held.return_to_mark()
             connection.needs_rollback = False  # as Django's own `rollback` does
             connection.run_on_commit = []
             return
-        block.is_empty = True
         if block.outer_hook_count is not None:
             del self._blocks[connection]
         roll_back()
@@ -319,7 +378,7 @@ class HeldSql:
         """Notice an outer block before the attempt adds a hook to it, so that a lost attempt can remove that hook."""
         if self.is_open and connection not in self._blocks:
             with connection.cursor() as cursor:
-                self._prepare_in_block(cursor, None)
+                self._prepare_in_block(cursor, Effect.NONE)
 
     def defer(self, hook: Hook, *, is_robust: bool) -> bool:
         """Keep a hook that Django would call at once, in autocommit mode. Return False if there is no commit to wait for."""
@@ -339,16 +398,21 @@ class HeldSql:
     def _join_or_escape(self, connection: Any) -> HeldTransaction | None:
         """Return the held transaction that a connection in autocommit mode must use, or None if its database has none.
 
-        Escape and return None if the attempt cannot restart any more, or if another thread is inside a block of that transaction.
-        A rollback of that block would undo this connection's statements too.
+        Escape and return None if the attempt cannot restart any more, or if the transaction cannot take more statements. If another
+        thread is inside one of its blocks, a rollback of that block would undo this connection's statements too.
         """
         if not self.is_open or not self._held:
             return None
         held = self._held.get(_database_of(connection))
-        if not self._may_restart() or (held is not None and self._is_in_block(held)):
+        if not self._may_restart():
             self._escape()
+        elif held is None:
             return None
-        return held
+        elif self._is_in_block(held) or held.was_committed or not held.has_settings_of(connection):
+            self._escape()
+        elif Effect.LINGERS in held.effects:
+            self._escape_or_refuse(Effect.NONE, _AFTER_LINGERING)
+        return held if self.is_open else None
 
     def _may_hold(self, connection: Any) -> bool:
         """Return whether a connection may begin the held transaction of its database."""
@@ -359,20 +423,43 @@ class HeldSql:
             return False
         return self.is_open and _database_of(connection) not in self._held and self._may_restart()
 
-    def _hold_or_escape(self, connection: Any) -> HeldTransaction | None:
-        """Begin a held transaction on a connection, and return it. If that is not possible, escape and return None."""
+    def _hold_or_escape(self, connection: Any, effects: Effect) -> HeldTransaction | None:
+        """Hold a connection's block, or its next statement, and return that transaction. Otherwise escape, and return None."""
         if not self._may_hold(connection):
             self._escape()
             return None
         held = HeldTransaction(connection, self)
+        if Effect.ESCAPES in held.effects:
+            self._escape_or_refuse(effects, "a write at the isolation level SERIALIZABLE")
+            return None
+        if not connection.autocommit:
+            held.confirm(effects)
         self._held[_database_of(connection)] = held
+        held.begin()
         return held
+
+    def _escape_or_refuse(self, effects: Effect, what: str) -> None:
+        """Escape, because of a statement or a block that cannot be held exactly.
+
+        Raises:
+            UserError: that would commit a write, while the attempt can still lose a conflict. Nothing has changed.
+        """
+        for held in self._held.values():
+            effects |= held.effects
+        if self.is_open and Effect.WRITES in effects and self._may_restart():
+            try:
+                before_effect(f"an early commit of Django's database ({what})")
+            except UserError as refusal:
+                refusal.add_note(
+                    "Unless the isolation level is SERIALIZABLE, you can also put all the SQL into one `atomic` block."
+                )
+                raise
+        self._escape()
 
     def _escape(self) -> None:
         """Commit what is held, and hold nothing more."""
         if self.is_open:
             self.is_open = False
-            self.has_escaped = True
             self._note_escape()
             self._end_transactions()
 
@@ -388,14 +475,37 @@ class HeldSql:
 
     def locked_vendors(self) -> set[str]:
         """Return the kinds of the databases in which the attempt has uncommitted writes."""
-        in_blocks = {connection.vendor for connection, block in list(self._blocks.items()) if block.writes}
+        in_blocks = {
+            connection.vendor for connection, block in list(self._blocks.items()) if Effect.WRITES in block.effects
+        }
         in_held_transactions = {held.vendor for held in list(self._held.values())}
         return in_blocks | in_held_transactions
+
+    def notice_commits(self) -> None:
+        """Forbid a restart if the application has committed through the driver's connection. Call this when it has run."""
+        if any(held.was_committed for held in self._ended_early()):
+            self._note_escape()
+
+    def saving(self) -> contextlib.AbstractContextManager[object]:
+        """Return the context manager in which the attempt saves its records. Raise `UserError` if its rows are lost."""
+        if not all(held.was_committed for held in self._ended_early()):
+            raise UserError(f"{BROKEN}. Nothing was saved. Use Django's cursor instead of `connection.connection`.")
+        return CURRENT_SUBMISSION.set(self.submission if self.is_pending else None)
+
+    def _ended_early(self) -> list[HeldTransaction]:
+        """Return the held transactions that cannot commit any more. An event loop calls this, so it takes no lock."""
+        return [held for held in list(self._held.values()) if not (self._is_in_block(held) or held.is_intact)]
 
     @property
     def is_pending(self) -> bool:
         """Whether `end` has anything to do."""
         return bool(self._held or self._hooks or self._blocks)
+
+    def leave_outer_blocks(self) -> None:
+        """Leave the attempt's part of its caller's transaction to the caller, which goes on before `end` is called."""
+        for connection, block in list(self._blocks.items()):
+            if block.held is None:
+                self._blocks.pop(connection, None)
 
     def end(self, *, is_lost: bool) -> None:
         """Roll back a lost attempt. Otherwise commit, and call the hooks. Raise the error of a commit or a hook."""

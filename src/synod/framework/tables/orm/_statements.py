@@ -1,79 +1,163 @@
-"""Recognizes the statements that write, and checks their deferred constraints, which a savepoint would leave to the commit."""
+"""Says how a statement behaves in a transaction that it shares with others. What is not listed as harmless counts as harmful."""
 
 # ruff: noqa: ANN401 -- objects of Django
 
-import contextlib
+import enum
 import re
 import sys
-from collections.abc import Collection
-from contextvars import Context
 from typing import Any, Final, NamedTuple
 
-from ._sqlite import may_have_violations
 
-_TEXTS: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|--[^\n]*|/\*.*?\*/""", re.DOTALL)
-"""Strings, quoted names and comments."""
+class Effect(enum.Flag):
+    """What a statement may do besides reading."""
 
-_WRITE: Final = re.compile(r"(?:^|[;()])\s*(?:INSERT|UPDATE|DELETE|REPLACE|MERGE|TRUNCATE)\s+(?![\s(])", re.IGNORECASE)
-"""Also matches in and behind `WITH`, but neither `FOR UPDATE` nor the function `REPLACE`."""
+    NONE = 0
+    WRITES = enum.auto()
+    """It changes rows."""
+    SETS = enum.auto()
+    """It changes a setting of the connection, and a rollback undoes that."""
+    BEGINS = enum.auto()
+    """It depends on where its transaction begins, like `now()`. So no earlier commit may be held."""
+    LINGERS = enum.auto()
+    """It lasts until its transaction ends, like `SET LOCAL`. So nothing may follow its held commit."""
+    UNWRAPPED = enum.auto()
+    """It may work differently in a transaction, like `CALL`. So only a block of the application can hold it."""
+    ESCAPES = enum.auto()
+    """A rollback does not undo it."""
+    COMMITS = enum.auto()
+    ROLLS_BACK = enum.auto()
 
-_TARGET: Final = re.compile(
-    r"""\s*(?:(INSERT)(?: OR IGNORE)? INTO|UPDATE|DELETE FROM) "?(?!OR\b)(\w+)"?(?:\s|\(|$)""", re.IGNORECASE
+    ANY = WRITES | SETS | BEGINS | LINGERS
+    """What code that synod cannot read may do within a transaction."""
+
+
+class Statement(NamedTuple):
+    """What the text of a statement shows. The database knows what its names stand for.
+
+    Attributes:
+        effects: of the text itself.
+        names: its words, as PostgreSQL folds them. That of a called function ends with `(`.
+    """
+
+    effects: Effect
+    names: frozenset[str] = frozenset()
+
+
+_TOKEN: Final = re.compile(
+    r"""--[^\n]*|/\*.*?\*/|\b[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|(\$(?:[^\W\d]\w*)?\$).*?\1"""
+    r"""|(?P<word>"[^"]*"|`[^`]*`|[^\W\d][\w$]*|[;(),])""",
+    re.DOTALL,
+)
+"""Comments and strings, which are skipped, and words."""
+
+_READS: Final = r"(\( )*(select|values|table|with|show|explain|describe)\b"
+_WRITES: Final = r"(insert|update|delete|replace|merge)\b"
+_SAVEPOINTS: Final = r"(savepoint|release|rollback (\w+ )?to)\b"
+
+_COMMANDS: Final = {
+    "postgresql": (
+        (rf"{_READS}|copy .* to stdout\b", Effect.NONE),
+        (rf"{_WRITES}|(truncate|notify)\b|copy .* from stdin\b", Effect.WRITES),
+        (r"set (local )?transaction", Effect.BEGINS | Effect.LINGERS),
+        (r'(set (session )?|reset )"?(characteristics|default_transaction|transaction|all\b)', Effect.ESCAPES),
+        (r"(set local|set constraints|lock)\b", Effect.LINGERS),
+        (r"(set|reset)\b", Effect.SETS),
+        (r"(prepare|deallocate|discard|load)\b", Effect.ANY | Effect.ESCAPES),
+    ),
+    "sqlite": (
+        (r"\w+ or rollback\b", Effect.WRITES | Effect.BEGINS),
+        (rf"{_READS}|pragma (table_|index_|foreign_key_)", Effect.NONE),
+        (rf"{_WRITES}|(create|alter|drop)\b", Effect.WRITES),
+        (r"(pragma|attach|detach)\b", Effect.ESCAPES),
+    ),
+    "mysql": (
+        (r".*\b(get_lock|release_lock|release_all_locks) \(|set\b", Effect.ESCAPES),
+        (_READS, Effect.NONE),
+        (_WRITES, Effect.WRITES),
+    ),
+}
+"""For each kind of database, how a statement starts, and what it then does. The first match counts."""
+
+_COMMON_COMMANDS: Final = (
+    (_SAVEPOINTS, Effect.UNWRAPPED),
+    (r"(commit|end)\b", Effect.WRITES | Effect.ESCAPES | Effect.COMMITS),
+    (r"(rollback|abort)\b", Effect.ESCAPES | Effect.ROLLS_BACK),
+    (_READS, Effect.NONE),
 )
 
-_CHILDREN: Final = (
-    "SELECT child.name FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS reference "
-    """WHERE child.type = 'table' AND reference."table" = %s COLLATE NOCASE"""
+_POSTGRES_COMMAND: Final = re.compile(
+    r"(abort|alter|analyze|call|checkpoint|cluster|comment|commit|copy|create|deallocate|delete|discard|do|drop|execute"
+    r"|grant|import|insert|listen|load|lock|merge|notify|open|prepare|reassign|refresh|reindex|reset|revoke|rollback"
+    r"|security|set|truncate|unlisten|update|vacuum)\b"
 )
+"""Any other start of a statement in a function is a query or PL/pgSQL's own syntax."""
+
+_NESTED_WRITE: Final = re.compile(r"\b(into|delete|(?<!for )(?<!key )update)\b")
+"""As in `WITH` or `SELECT INTO`, but not in `FOR UPDATE`."""
+
+_CLOCK: Final = re.compile(r"\b(current_date|current_time|current_timestamp|localtime|localtimestamp)\b")
+_SET_CONFIG: Final = re.compile(r"\bset_config \((?:[^()]*, (true|false) \))?")
 
 
-class Write(NamedTuple):
-    """What a statement changes. `table` is None if that is unknown."""
-
-    table: str | None
-    is_insert: bool
-
-
-def write_of(sql: object) -> Write | None:
-    """Return None for a statement that only reads."""
-    text = str(sql)
-    if (target := _TARGET.match(text)) is not None:
-        return Write(target[2], is_insert=bool(target[1]))
-    return Write(None, is_insert=False) if _WRITE.search(_TEXTS.sub(" ", text)) else None
+def text_of(sql: object, driver: Any) -> str:
+    """Return the text of whatever a driver accepts as a statement."""
+    if isinstance(sql, str):
+        return sql
+    if isinstance(sql, bytes):
+        return sql.decode(errors="replace")
+    if hasattr(sql, "as_string"):
+        return str(sql.as_string(driver))
+    render = getattr(sys.modules.get("psycopg.sql"), "as_string", None)  # for a t-string
+    return str(sql if render is None else render(sql, driver))
 
 
-def is_deadlock(error: Exception) -> bool:
-    """Return whether PostgreSQL has refused a statement to resolve a deadlock. The attributes are those of psycopg 3 and 2."""
-    return "40P01" in (getattr(error.__cause__, "sqlstate", None), getattr(error.__cause__, "pgcode", None))
+def parse(text: str, vendor: str) -> Statement:
+    """Judge the statements that the application sends."""
+    code, effects = _code_of(text), Effect.NONE
+    for command in filter(None, map(str.strip, code.split(";"))):
+        effects |= _effects_of(command, vendor)
+        if vendor == "sqlite":  # it takes one statement, and the others are the body of a trigger
+            break
+    is_query = re.match(rf"{_READS}|{_WRITES}|(copy|truncate)\b", code) or ";" in code
+    return Statement(effects | _nested_effects(code, vendor), _names_in(code) if is_query else frozenset())
 
 
-def check_constraints(connection: Any, writes: Collection[Write]) -> None:
-    """Raise the `IntegrityError` that a commit of these writes would raise. Django defers its foreign keys."""
-    if connection.vendor == "postgresql":
-        connection.check_constraints()
-    elif connection.vendor == "sqlite" and may_have_violations(connection):
-        violations = _violations(connection, writes)
-        if (
-            violations and not connection.is_in_memory_db()
-        ):  # a commit tolerates the violations that were stored earlier
-            violations -= Context().run(_committed_violations, connection, writes)  # outside the attempt
-        if violations:
-            raise sys.modules["django.db"].IntegrityError("FOREIGN KEY constraint failed")
+def parse_definition(text: str) -> Statement:
+    """Judge what PostgreSQL runs on behalf of a statement: the body of a function, a view or an expression."""
+    code = re.sub(r"(?<!insert )(?<!merge )\binto\b", "", _code_of(text))  # `SELECT INTO` assigns a variable here
+    effects = _nested_effects(code, "postgresql")
+    for command in map(str.strip, re.split(r";|\b(?:begin|then|else|loop)\b", code)):
+        if _POSTGRES_COMMAND.match(command):
+            effects |= _effects_of(command, "postgresql")
+    if re.search(r"\bexecute\b", code):  # also after `RETURN QUERY` and `FOR ... IN`
+        effects |= Effect.ANY
+    return Statement(effects & ~Effect.UNWRAPPED, _names_in(code))
 
 
-def _committed_violations(connection: Any, writes: Collection[Write]) -> set[tuple[object, ...]]:
-    with contextlib.closing(connection.copy()) as reader:
-        return _violations(reader, writes)
+def _code_of(text: str) -> str:
+    return " ".join([word if word[0] == '"' else word.lower() for _, word in _TOKEN.findall(text) if word])
 
 
-def _violations(connection: Any, writes: Collection[Write]) -> set[tuple[object, ...]]:
-    """SQLite can only check whole tables."""
-    with connection.cursor() as cursor:
-        tables = {write.table for write in writes}
-        if None in tables:
-            return set(cursor.execute("PRAGMA foreign_key_check").fetchall())
-        for write in writes:
-            if not write.is_insert:
-                tables.update(name for (name,) in cursor.execute(_CHILDREN, [write.table]).fetchall())
-        check = "SELECT * FROM pragma_foreign_key_check(%s)"
-        return {row for table in tables for row in cursor.execute(check, [table]).fetchall()}
+def _names_in(code: str) -> frozenset[str]:
+    return frozenset(
+        (quoted or bare) + call.strip() for quoted, bare, call in re.findall(r'(?:"([^"]*)"|([\w$]+))( \()?', code)
+    )
+
+
+def _effects_of(command: str, vendor: str) -> Effect:
+    for start, effects in (*_COMMANDS.get(vendor, ()), *_COMMON_COMMANDS):
+        if re.match(start, command):
+            return effects
+    # In other databases, a statement such as `CREATE TABLE` commits.
+    return Effect.ANY | (Effect.UNWRAPPED if vendor in ("postgresql", "sqlite") else Effect.ESCAPES)
+
+
+def _nested_effects(code: str, vendor: str) -> Effect:
+    keywords = re.sub(r'"[^"]*"|`[^`]*`', "", code)
+    effects = Effect.WRITES if _NESTED_WRITE.search(keywords) else Effect.NONE
+    if vendor == "postgresql":
+        if _CLOCK.search(keywords):
+            effects |= Effect.BEGINS
+        for is_local in _SET_CONFIG.findall(code):
+            effects |= {"true": Effect.LINGERS, "false": Effect.SETS}.get(is_local, Effect.LINGERS | Effect.SETS)
+    return effects
