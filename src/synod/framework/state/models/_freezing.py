@@ -16,6 +16,8 @@ from ._assignments import report_assignments
 from ._read_only import READ_ONLY_CLASSES, Fields, origin_of, slotted_origins
 
 UNKNOWN_ORIGIN: Final = sentinel("UNKNOWN_ORIGIN")
+_NESTED: Final = sentinel("_NESTED")
+"""The origin of a part of another value."""
 
 type Undo = list[Callable[[], object]]
 """The steps that make some values writable again, with the very collections that they had. Take them from the end."""
@@ -42,39 +44,29 @@ class Freezer:
 
     def _part(self, value: Any) -> Any:
         method = _method_for(type(value))
-        if method is None or (self._spares_nested_models and is_model(type(value))):
-            return value
-        return method(self, value, UNKNOWN_ORIGIN)
+        return value if method is None else method(self, value, _NESTED)
 
     def _model(self, value: Any, origin: object) -> Any:
-        writable = value.__dict__
-        if type(writable) is Fields:
+        writable: Any = getattr(value, "__dict__", None)
+        is_read_only = type(writable) is Fields or id(value) in slotted_origins
+        if is_read_only or (origin is _NESTED and self._spares_nested_models):
             return value
-        fields = Fields(writable)
-        fields.names, fields.origin = _field_names(type(value)), origin
-        self._replace(value, "__dict__", writable, fields)
-        for name in fields.names:
+        names, replaced = _field_names(type(value)), {}
+        if writable is None:
+            slotted_origins[id(value)] = origin
+        else:
+            fields, replaced["__dict__"] = Fields(writable), writable
+            fields.names, fields.origin = names, origin
+            object.__setattr__(value, "__dict__", fields)
+        for name in names:
             part = getattr(value, name, None)
-            if _method_for(type(part)) is not None and (frozen := self._part(part)) is not part:
-                self._replace(value, name, part, frozen)
-        return value
-
-    def _slotted_model(self, value: Any, origin: object) -> Any:
-        if origin_of(value):
-            return value
-        slotted_origins[id(value)] = origin
+            method = _method_for(type(part))
+            if method is not None and (frozen := method(self, part, _NESTED)) is not part:
+                replaced[name] = part
+                object.__setattr__(value, name, frozen)
         if self._undo is not None:
-            self._undo.append(functools.partial(_forget, value))
-        for name in _field_names(type(value)):
-            part = getattr(value, name, None)
-            if _method_for(type(part)) is not None and (frozen := self._part(part)) is not part:
-                self._replace(value, name, part, frozen)
+            self._undo.append(functools.partial(_thaw, value, replaced))
         return value
-
-    def _replace(self, model: object, name: str, old: object, new: object) -> None:
-        object.__setattr__(model, name, new)
-        if self._undo is not None:
-            self._undo.append(functools.partial(object.__setattr__, model, name, old))
 
     def _collection(self, value: Any, _origin: object) -> Any:
         base: Any = type(value)
@@ -131,10 +123,9 @@ def _choose_method(kind: Any) -> _Method | None:
     if not is_model(kind):
         return None
     report_assignments(kind)
-    if kind.__dictoffset__:
-        return Freezer._model
-    _forget_when_deleted(kind)
-    return Freezer._slotted_model
+    if not kind.__dictoffset__:
+        _forget_when_deleted(kind)
+    return Freezer._model
     # ruff: enable[SLF001]
 
 
@@ -145,6 +136,12 @@ def _list_fields(kind: type) -> tuple[str, ...]:
 
 _method_for: Final[Callable[[Any], _Method | None]] = functools.lru_cache(maxsize=1024)(_choose_method)
 _field_names: Final[Callable[[Any], tuple[str, ...]]] = functools.lru_cache(maxsize=1024)(_list_fields)
+
+
+def _thaw(model: object, replaced: dict[str, object]) -> None:
+    _forget(model)
+    for name, old in replaced.items():
+        object.__setattr__(model, name, old)
 
 
 def _forget_when_deleted(kind: Any) -> None:
