@@ -13,7 +13,7 @@ from typing import Any, Final
 from synod.framework.conversion import PLAIN, attribute_names, is_model
 
 from ._assignments import report_assignments
-from ._read_only import READ_ONLY_CLASSES, Fields, origin_of, slotted_origins
+from ._read_only import READ_ONLY_CLASSES, Fields, slotted_origins
 
 UNKNOWN_ORIGIN: Final = sentinel("UNKNOWN_ORIGIN")
 _NESTED: Final = sentinel("_NESTED")
