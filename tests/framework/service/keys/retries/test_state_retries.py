@@ -231,11 +231,11 @@ async def test_a_refreshed_token_repeats_nothing_and_another_user_gets_no_result
 
 @both_kinds
 async def test_a_user_with_custom_credentials_gets_no_result_of_another(kind):
-    key = once("receipt-2027-01-10-1001")  # with a short key, all other headers would be compared too
+    key = "receipt-2027-01-10-1001"  # with a short key, all other headers would be compared too
     async with open_till(kind) as till:
         for _ in range(2):
-            assert (await till.post(path="/unkeyed", **key, **{"x-user-id": "ann"})).json() == 1
-        assert (await till.post(path="/unkeyed", **key, **{"x-user-id": "bob"})).status_code == 422
+            assert (await till.post(path="/unkeyed", key=key, **{"x-user-id": "ann"})).json() == 1
+        assert (await till.post(path="/unkeyed", key=key, **{"x-user-id": "bob"})).status_code == 422
         assert await till.total() == 1
 
 
