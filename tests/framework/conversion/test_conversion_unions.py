@@ -103,7 +103,7 @@ def test_a_wrong_leaf_is_refused_as_quickly(convert):
 
 @pytest.mark.parametrize("convert", [to_handler, load])
 def test_a_member_that_has_lost_leaves_no_trace(convert):
-    node = convert(chain(lambda inner: {"left": inner}, 6), Labeled | Bare)
+    node = convert(chain(lambda inner: {"left": inner, "label": "a"}, 6), Labeled | Bare)
     while node.left != 0:
         assert node.left._parent is node
         node = node.left
