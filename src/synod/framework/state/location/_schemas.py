@@ -39,7 +39,7 @@ async def write_schemas(cell: Cell, name: str, schemas: Schemas, version: int | 
 
 
 async def accept_release(cell: Cell, name: str) -> tuple[ModelSchema, ...]:
-    """Let the release that was last refused start, and return the tables for which it was refused.
+    """Let the release that was last refused start, and return the models for which it was refused.
 
     Raises:
         UserError: no refusal is recorded.

@@ -96,7 +96,7 @@ async def _is_comparable(
     options = [option for option in alternatives(field.annotation) if option is not type(None)]
     kinds = {_DECLARED.get(getattr(option, "__name__", "")) for option in options}
     if None in kinds:
-        has_value = {f"{name}__gte": _EARLIEST[spec.columns[name].kind]}
+        has_value: dict[str, object] = {f"{name}__gte": _EARLIEST[spec.columns[name].kind]}
         others = {key: given for key, given in filters.items() if name not in (key, key.rpartition("__")[0])}
         if not (forms := await read(name, others | has_value, "", 1)):
             return True

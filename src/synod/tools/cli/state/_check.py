@@ -58,21 +58,27 @@ async def check(service: Service | None, admin: StateAdmin) -> tuple[dict[str, A
         for declared, pattern, result in zip(models, patterns, results, strict=True):
             for row in (row for row in page if pattern.fullmatch(row.key)):
                 _check_record(declared, row.key, row.value, result)
+    refusal = unnoticed = ""
+    if service is not None:
+        history = await read_history(admin.locator.cell, admin.name)
+        refusal = (await judge(admin.name, models, history, partial(_search, admin, rows))).refusal
+        refusal = refusal or await _refusal_for_keys(service, admin.reader(location))
+        unnoticed = _unnoticed(models, results, history.schemas)
     misfits, lines = sum(result["misfits"] for result in results), []
     for result in results:
         verdict = f"{result['misfits']:,} of {result['checked']:,} records do not" if result["misfits"] else ""
         verdict = verdict or f"all {result['checked']:,} records"
         lines.append(f"{result['kind']} {result['template']}: {verdict} fit {result['model']}")
         lines += [f"  {example['key']}: {example['reason']}" for example in result["examples"][:_EXAMPLES_SHOWN]]
-        if example := result["renamed"]:
+        if (example := result["renamed"]) and not refusal:  # a refusal has the advice that fits it
             lines.append(f"  warning: in records such as {example['key']}, {example['reason']}. {RENAME_ADVICE}")
         if examples := result["changed_examples"]:
             count = f"{result['changed']:,} of them" if uses_code else "warning: an instance has found that some"
             lines.append(f"  {count} load with other values than are stored:")
             lines += [f"  {example['key']}: {example['reason']}" for example in examples[:_EXAMPLES_SHOWN]]
-    if any(result["changed_examples"] for result in results):
+    if any(result["changed_examples"] for result in results) and not refusal:
         lines.append(CHANGE_ADVICE)
-    if misfits:
+    if misfits and not refusal:
         lines.append(
             "Give a new field a default, or keep the old name or type. Or repair the records, with Table.migrate or "
             f"`synod state {admin.name} KEY --edit`. --json lists up to {_EXAMPLES_MAX:,} records of each model."
@@ -83,10 +89,6 @@ async def check(service: Service | None, admin: StateAdmin) -> tuple[dict[str, A
         document["passed"] = not misfits
         lines.append("This used the published schemas. To run the models' own validators too, add --app MODULE:APP.")
     else:
-        history = await read_history(admin.locator.cell, admin.name)
-        refusal = (await judge(admin.name, models, history, partial(_search, admin, rows))).refusal
-        refusal = refusal or await _refusal_for_keys(service, admin.reader(location))
-        unnoticed = _unnoticed(models, results, history.schemas)
         document |= {"passed": not (refusal or unnoticed), "refusal": refusal or None}
         lines.append(refusal or unnoticed or "This release can start.")
     return document, "\n".join(map(printable, lines))
