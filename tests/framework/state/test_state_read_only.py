@@ -16,7 +16,7 @@ from pydantic import BaseModel, ConfigDict, RootModel, model_validator
 
 import synod
 from synod.framework.conversion import dump
-from synod.framework.state.models import Freezer, freeze, origin_of
+from synod.framework.state.models import Freezer, freeze, origin_of, thaw
 
 COLLECTIONS = {
     "list": lambda: [2, 1],
@@ -159,12 +159,11 @@ def test_what_changes_no_field_is_allowed():
 
 
 @pytest.mark.parametrize("kind", [Line, Slotted])
-def test_an_undo_brings_the_very_collections_back(kind):
-    value, undo = kind(notes := ["a"]), []
-    Freezer(undo).freeze(value, "origin")
+def test_thaw_brings_the_very_collections_back(kind):
+    value, frozen = kind(notes := ["a"]), []
+    Freezer(frozen).freeze(value, "origin")
     assert (origin_of(value), origin_of(copy.copy(value))) == ("origin", None)
-    for step in reversed(undo):
-        step()
+    thaw(frozen)
     assert (value.notes is notes, origin_of(value)) == (True, None)
 
 

@@ -116,9 +116,7 @@ def test_a_read_that_changes_its_copy_fails(kind, middleware):
         client.post("/items/a?count=1")
         response = client.get("/items/a/touched")
     assert response.status_code == 500
-    why = (
-        "a read request changed a record of /items/{sku}" if kind.has_tables else "a read changed the state of /items/a"
-    )
+    why = "cannot be changed here" if kind.has_tables else "a read changed the state of /items/a"
     assert why in response.json()["detail"]
 
 
@@ -129,8 +127,7 @@ def test_changes_of_background_tasks_are_dropped_with_one_warning(kind, caplog):
         for _ in range(2):
             assert client.post("/items/a/later").status_code == 200
         assert client.get("/items/a").json() == {}
-    warning = "was changed outside its transaction" if kind.has_tables else "was changed after the response"
-    assert caplog.text.count(warning) == 1
+    assert caplog.text.count("was changed after the response") == 1
 
 
 @both_kinds

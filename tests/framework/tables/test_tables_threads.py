@@ -117,15 +117,15 @@ def test_a_rollback_undoes_what_a_pool_has_done(theater):
     assert theater.bookings.find() == []
 
 
-async def test_a_bare_thread_is_outside_and_is_told_so(theater, caplog):
+async def test_a_bare_thread_is_outside_and_is_told_so(theater):
     errors = []
 
     def annotate():
-        theater.bookings.get(1).notes.append("late")
-        try:
-            theater.bookings.add(Booking(2))
-        except synod.UserError as error:
-            errors.append(str(error))
+        for change in (lambda: theater.bookings.add(Booking(2)), lambda: theater.bookings.get(1).notes.append("late")):
+            try:
+                change()
+            except synod.UserError as error:
+                errors.append(str(error))
 
     @theater.app.transaction
     def book():
@@ -136,4 +136,4 @@ async def test_a_bare_thread_is_outside_and_is_told_so(theater, caplog):
         await asyncio.to_thread(book)
         assert await theater.table.find() == [Booking(1)]
     assert "use a ThreadPoolExecutor" in errors[0]
-    assert "a record of /bookings/{id} was changed outside its transaction" in caplog.text
+    assert "cannot be changed here" in errors[1]

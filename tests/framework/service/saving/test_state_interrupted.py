@@ -151,7 +151,7 @@ async def test_a_stream_that_has_begun_is_outside_its_transaction(caplog):
     async with serving(items.service) as client:
         assert (await client.post("/items/a")).text == "first{'n': 1}"
         assert await items.values("abc") == [1, 0, 1]
-    assert "was changed outside its transaction" in caplog.text
+    assert "was changed after the response" in caplog.text
 
 
 # -- cancellation and shutdown ----------------------------------------------------------------------------

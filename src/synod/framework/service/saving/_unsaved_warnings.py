@@ -42,9 +42,7 @@ class UnsavedWarnings:
 
     def warn_of_late_change(self, write: Write) -> None:
         """Report a change of a key's state after the last save."""
-        if self._is_first(
-            (write.method, write.scope.get("endpoint") or write.scope.get("route_handler") or write.path)
-        ):
+        if self._is_first(_route_of(write)):
             _log.warning(
                 "%s: the state of %s was changed after the response to %s %s, so that change was not saved. Change "
                 "state in the handler, not in a background task. For a model, use synod.state(Model). In FastAPI, a "
@@ -53,8 +51,21 @@ class UnsavedWarnings:
                 *(self._service, write.key, write.method, write.path),
             )
 
+    def warn_of_late_part(self, write: Write) -> None:
+        """Report a change of a collection that the handler has taken from a record."""
+        if self._is_first(_route_of(write)):
+            _log.warning(
+                "%s: a list or a dict of a record was changed after the response to %s %s had begun, so that change was "
+                "not saved. Pass the record's ID to a function with @app.transaction, and make the change there.",
+                *(self._service, write.method, write.path),
+            )
+
     def _is_first(self, route: object) -> bool:
         if route in self._warned_routes:
             return False
         self._warned_routes.append(route)
         return True
+
+
+def _route_of(write: Write) -> object:
+    return write.method, write.scope.get("endpoint") or write.scope.get("route_handler") or write.path

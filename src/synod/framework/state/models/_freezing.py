@@ -19,8 +19,8 @@ UNKNOWN_ORIGIN: Final = sentinel("UNKNOWN_ORIGIN")
 _NESTED: Final = sentinel("_NESTED")
 """The origin of a part of another value."""
 
-type Undo = list[Callable[[], object]]
-"""The steps that make some values writable again, with the very collections that they had. Take them from the end."""
+type Frozen = list[tuple[object, dict[str, object]]]
+"""Some models, each with the attributes that it had while it was writable."""
 
 type _Method = Callable[[Freezer, Any, object], Any]
 
@@ -29,12 +29,12 @@ class Freezer:
     """Makes values read-only.
 
     Args:
-        undo: gets the steps that revert that.
+        frozen: gets the models, for `thaw`.
         spares_nested_models: whether the models inside a model stay writable, because other code may own them.
     """
 
-    def __init__(self, undo: Undo | None = None, *, spares_nested_models: bool = False) -> None:
-        self._undo = undo
+    def __init__(self, frozen: Frozen | None = None, *, spares_nested_models: bool = False) -> None:
+        self._frozen = frozen
         self._spares_nested_models = spares_nested_models
 
     def freeze(self, value: Any, origin: object = UNKNOWN_ORIGIN) -> Any:
@@ -64,8 +64,8 @@ class Freezer:
             if method is not None and (frozen := method(self, part, _NESTED)) is not part:
                 replaced[name] = part
                 object.__setattr__(value, name, frozen)
-        if self._undo is not None:
-            self._undo.append(functools.partial(_thaw, value, replaced))
+        if self._frozen is not None:
+            self._frozen.append((value, replaced))
         return value
 
     def _collection(self, value: Any, _origin: object) -> Any:
@@ -111,6 +111,23 @@ freeze: Final = Freezer().freeze
 """Makes a value read-only for good."""
 
 
+def thaw(frozen: Frozen) -> None:
+    """Make models writable again, with the very collections that they had."""
+    for model, replaced in frozen:
+        _forget(model)
+        for name, old in replaced.items():
+            object.__setattr__(model, name, old)
+
+
+def has_detached_change(frozen: Frozen) -> bool:
+    """Return whether code has changed a collection that it took from a model while that was writable."""
+    for model, replaced in frozen:
+        for name, old in replaced.items():
+            if name != "__dict__" and old != getattr(model, name, old):
+                return True
+    return False
+
+
 def _choose_method(kind: Any) -> _Method | None:
     """Return the method of `Freezer` for the objects of a class, and let the class of a model refuse assignments."""
     # ruff: disable[SLF001] -- a table of this module's own methods
@@ -136,12 +153,6 @@ def _list_fields(kind: type) -> tuple[str, ...]:
 
 _method_for: Final[Callable[[Any], _Method | None]] = functools.lru_cache(maxsize=1024)(_choose_method)
 _field_names: Final[Callable[[Any], tuple[str, ...]]] = functools.lru_cache(maxsize=1024)(_list_fields)
-
-
-def _thaw(model: object, replaced: dict[str, object]) -> None:
-    _forget(model)
-    for name, old in replaced.items():
-        object.__setattr__(model, name, old)
 
 
 def _forget_when_deleted(kind: Any) -> None:
