@@ -32,7 +32,7 @@ from ._models import Model
 from ._releases import History
 from ._wrong_values import GeneratedFields, changed_id, renames
 
-_ALIAS: Final = "If you only renamed a field, keep its old name with Field(validation_alias=AliasChoices(OLD, NEW)). "
+_ALIAS: Final = "If you renamed the field and kept its type, keep its old name with Field(validation_alias=AliasChoices(OLD, NEW)). "
 _STEPS: Final = (
     'For another change, follow the steps of "Change a model" in the manual. Or stop all instances, and convert the '
     "records with Table.migrate in a script or in a job with `once`."
