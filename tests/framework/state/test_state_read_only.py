@@ -2,12 +2,15 @@
 
 import copy
 import dataclasses
+import datetime as dt
 import functools
 import json
 import operator
 import pickle
+import pprint
 import random
 from collections import Counter, OrderedDict, defaultdict, deque
+from decimal import Decimal
 from typing import Any, NamedTuple
 
 import pytest
@@ -147,6 +150,29 @@ def test_a_model_refuses_a_change(change):
     with refused():
         change(order)
     assert order == Order(parts=[1, 2, 3])
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (dt.datetime.fromisoformat("2027-01-01T00:00Z"), dt.datetime.fromisoformat("2027-01-01T09:00+09:00")),
+        (Decimal(5), Decimal("5.00")),
+        ({"b": 1, "a": 2}, {"a": 2, "b": 1}),
+    ],
+)
+def test_an_equal_value_that_looks_different_is_a_change(old, new):
+    order, listed = freeze(Order(parts=old)), freeze([old])
+    order.parts = listed[0] = copy.deepcopy(old)
+    with refused():
+        order.parts = new
+    with refused():
+        listed[0] = new
+
+
+def test_an_equal_set_is_no_change():
+    order = freeze(Order(parts={0, 8}))
+    order.parts = {8, 0}
+    assert pprint.pformat(freeze({"b": 1, "a": 2})) == "{'a': 2, 'b': 1}"
 
 
 def test_what_changes_no_field_is_allowed():

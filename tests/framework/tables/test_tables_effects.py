@@ -121,6 +121,10 @@ class Shop:
         with self.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
             connection.execute(INSERT)
 
+    async def function_call(self):
+        with self.engine.begin() as connection:
+            connection.execute(sa.select(sa.func.bill()))
+
     async def async_engine(self):
         await self._write_async()
 
@@ -175,14 +179,21 @@ async def test_a_write_after_the_use_of_a_table_is_refused_at_the_first_run(addr
 
 
 @pytest.mark.parametrize("store", [needing("postgres")])
-@pytest.mark.parametrize("write", SQL_WRITERS)
+@pytest.mark.parametrize("write", [*SQL_WRITERS, Shop.function_call])
 async def test_a_write_is_refused_with_postgresql_too(request, store, write):
     async def handler():
         await shop.sell()
         await write(shop)
 
+    async def read():
+        await shop.sold()
+        await shop.invoices()
+
     database = request.getfixturevalue("url")
     async with Shop(database.replace("postgresql:", "postgresql+psycopg:"), state=database).running() as shop:
+        with shop.engine.begin() as connection:
+            connection.exec_driver_sql(f"CREATE FUNCTION bill() RETURNS void LANGUAGE sql AS $$ {INSERT} $$")
+        assert await shop.request(read) is None
         assert REFUSAL in await shop.request(handler)
         assert (await shop.sold(), await shop.invoices()) == (0, 0)
 
@@ -201,6 +212,25 @@ async def test_an_attempt_that_has_written_first_never_restarts(synod_cell, addr
         synod_cell.restart_transactions()
         error = await call(shop, handler)
         assert "That write stays" in error if has_conflict else error is None
+        assert (shop.runs, await shop.sold(), await shop.invoices()) == (1, 1, 1)
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+async def test_a_function_never_restarts_after_a_fenced_block(address, is_first):
+    def bill():
+        with Session(shop.engine) as session, synod.fenced(session, key="invoices", token=1):
+            session.execute(INSERT)
+
+    async def handler():
+        if is_first:
+            await asyncio.to_thread(bill)
+        await shop.sell()
+        if not is_first:
+            await asyncio.to_thread(bill)
+        await shop.sell_beside()
+
+    async with Shop(address).running() as shop:
+        assert "after a block of synod.fenced" in await shop.function(handler)
         assert (shop.runs, await shop.sold(), await shop.invoices()) == (1, 1, 1)
 
 

@@ -2,13 +2,14 @@
 
 # ruff: noqa: ANN401 -- objects of SQLAlchemy
 
+import contextlib
 import importlib
 import re
 import weakref
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework._effects import before_effect
+from synod.framework._effects import before_effect, open_attempts
 from synod.framework.runs import run_if_any
 from synod.runtime.imports import when_imported
 
@@ -26,7 +27,13 @@ def guard_sqlalchemy() -> None:
 
 def _listen() -> None:
     library = importlib.import_module("sqlalchemy")
-    listeners = {"before_cursor_execute": _execute, "commit": _commit, "rollback": _written.discard}
+    listeners = {
+        "before_cursor_execute": _execute,
+        "commit": _commit,
+        "prepare_twophase": _before_commit,
+        "rollback": _roll_back,
+        "rollback_twophase": _roll_back,
+    }
     for name, listener in listeners.items():
         if not library.event.contains(library.Engine, name, listener):
             library.event.listen(library.Engine, name, listener)
@@ -54,14 +61,33 @@ def _commits_each_statement(connection: Any) -> bool:
     return mode is True
 
 
-def _commit(connection: Any) -> None:
-    if connection not in _written:
-        return
+def _roll_back(connection: Any, *_rest: Any) -> None:
     _written.discard(connection)
-    if (run := run_if_any()) is not None and any(block.is_open for block in run.unsettled_blocks):
-        return  # `synod.fenced` notes whether its commit was applied
+
+
+def _commit(connection: Any) -> None:
     try:
-        before_effect("a commit of SQLAlchemy")
+        _before_commit(connection)
     except UserError:
         connection.connection.rollback()  # SQLAlchemy would return it to its pool with the write pending
         raise
+
+
+def _before_commit(connection: Any, *_rest: Any) -> None:
+    has_written = connection in _written
+    _written.discard(connection)
+    run = run_if_any()
+    if run is not None and any(block.is_open for block in run.unsettled_blocks):
+        return  # `synod.fenced` notes whether its commit was applied
+    if has_written or (connection.dialect.name == "postgresql" and open_attempts() and _has_written(connection)):
+        before_effect("a commit of SQLAlchemy")
+
+
+def _has_written(connection: Any) -> bool:
+    """Ask PostgreSQL, because a `SELECT` can call a function that writes."""
+    try:
+        with contextlib.closing(connection.connection.cursor()) as cursor:
+            cursor.execute("SELECT txid_current_if_assigned() IS NOT NULL")
+            return bool(cursor.fetchone()[0])
+    except connection.dialect.loaded_dbapi.Error:  # a transaction that has failed commits nothing
+        return False

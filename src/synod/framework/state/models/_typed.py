@@ -15,6 +15,7 @@ later, `extra="forbid"` does not apply to stored fields.
 import contextlib
 import copy
 import json
+import typing
 from decimal import Decimal
 from typing import Any, cast
 
@@ -38,6 +39,10 @@ _CHANGED_TWICE = (
 def check_model(model: object) -> None:
     """Raise `UserError` unless this class can describe a state."""
     if not is_model(model):
+        if is_model(typing.get_origin(model)):
+            raise UserError(
+                f"the class of a state cannot be {model}. Define a subclass of that, and pass the subclass."
+            )
         got = model.__name__ if isinstance(model, type) else f"an instance of {type(model).__name__}"
         raise UserError(f"the class of a state must be a dataclass or a model of pydantic 2, got {got}")
 
