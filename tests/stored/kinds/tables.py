@@ -231,7 +231,8 @@ async def check_records(bank, http):
 async def check_tasks(bank, store, first_attempts):
     """One task has failed, one is set aside, and the others are not due. A repeated task keeps its idempotency key."""
     await until(lambda: bank.mails, "the failed task")
-    await bank.app.run_calls(within_s=3_600)
+    with pytest.raises(synod.service.CallFailed):  # for the task that is set aside
+        await bank.app.run_calls(within_s=3_600)
     assert bank.mails == [(1, first_attempts["1"])], (bank.mails, first_attempts)
     await bank.app.run_calls(within_s=TIMER_S)
     assert sorted(number for number, _ in bank.mails) == [1, *TIMERS]
