@@ -117,6 +117,10 @@ class Shop:
 
         await asyncio.get_running_loop().run_in_executor(None, write)
 
+    async def with_clause(self):
+        with self.engine.begin() as connection:
+            connection.exec_driver_sql(f"WITH one AS (SELECT 1)\n-- select\n{INSERT}")
+
     async def autocommit(self):
         with self.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
             connection.execute(INSERT)
@@ -155,7 +159,7 @@ class Shop:
         await self.workers.process_request(synod.Request("write", "voucher"))
 
 
-SQL_WRITERS = [Shop.session, Shop.thread, Shop.autocommit, Shop.async_engine, Shop.async_autocommit]
+SQL_WRITERS = [Shop.session, Shop.thread, Shop.with_clause, Shop.autocommit, Shop.async_engine, Shop.async_autocommit]
 WRITERS = [*SQL_WRITERS, Shop.write, Shop.write_many, Shop.update, Shop.process_request, Shop.worker]
 each_caller = pytest.mark.parametrize("call", [Shop.request, Shop.function])
 each_kind = pytest.mark.parametrize("write", [Shop.session, Shop.write])
@@ -239,6 +243,9 @@ async def test_reads_elsewhere_restart_and_a_task_writes(address, call):
     async def handler():
         await shop.sell()
         await shop.invoices()
+        with shop.engine.begin() as connection:
+            connection.exec_driver_sql("BEGIN IMMEDIATE")
+            connection.exec_driver_sql("-- insert\nSELECT 'delete'")
         await shop.workers.process_request(synod.Request("read", "price"))
         bill.send()
         if shop.runs == 1:

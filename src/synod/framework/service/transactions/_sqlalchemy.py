@@ -11,10 +11,11 @@ from typing import Any, Final
 from synod.base import UserError
 from synod.framework._effects import before_effect, open_attempts
 from synod.framework.runs import run_if_any
+from synod.framework.tables.orm import Effect, parse
 from synod.runtime.imports import when_imported
 
-_READ: Final = re.compile(r"[\s(]*(SELECT|WITH|SHOW|PRAGMA|SET|BEGIN|SAVEPOINT|RELEASE|ROLLBACK)\b", re.IGNORECASE)
-_WRITE: Final = re.compile(r"[;()]\s*(INSERT|UPDATE|DELETE|MERGE)\s", re.IGNORECASE)
+_BEGINS_IN_SQLITE: Final = re.compile(r"(?>\s|--.*|/\*[\s\S]*?\*/)*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
+"""The statements before which Python's driver begins a transaction, if it has an isolation level."""
 
 _written: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 """The connections whose open transactions may have written."""
@@ -40,24 +41,26 @@ def _listen() -> None:
 
 
 def _execute(connection: Any, _cursor: Any, statement: str, *_rest: Any) -> None:
-    if connection in _written or (_READ.match(statement) and not _WRITE.search(statement)):
+    if connection in _written or (run_if_any() is None and not open_attempts()):
         return
-    if _commits_each_statement(connection):
-        before_effect("a write through SQLAlchemy in autocommit mode")
+    is_begin = connection.dialect.name == "sqlite" and statement.lstrip().upper().startswith("BEGIN")
+    if is_begin or Effect.WRITES not in parse(statement, connection.dialect.name).effects:
+        return
+    if _commits_at_once(connection, statement):
+        before_effect("a write of SQLAlchemy that commits at once")
     else:
         _written.add(connection)
 
 
-def _commits_each_statement(connection: Any) -> bool:
+def _commits_at_once(connection: Any, statement: str) -> bool:
     """SQLAlchemy knows the mode only if it has set it, and a program may also pass `autocommit` to the driver."""
     driver = connection.connection.dbapi_connection
     mode = getattr(driver, "autocommit", None)
     if callable(mode):  # the drivers of MySQL
         return bool(getattr(driver, "get_autocommit", bool)())
     if connection.dialect.name == "sqlite" and mode is not False:
-        # Without an isolation level, the driver begins no transaction, but the program may have sent its own BEGIN.
-        is_manual = mode is True or driver.isolation_level is None
-        return is_manual and not connection.connection.driver_connection.in_transaction
+        begins = mode is not True and driver.isolation_level is not None and _BEGINS_IN_SQLITE.match(statement)
+        return not begins and not connection.connection.driver_connection.in_transaction
     return mode is True
 
 
