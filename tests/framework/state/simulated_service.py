@@ -108,7 +108,7 @@ class Instances:
         The handler names its execution in a header of the response. `acknowledge` gets that number.
         """
         attempt, port = request.attempts[-1], self.ports[at]
-        headers = [(b"attempt", b"%d.%d" % (request.number, len(request.attempts) - 1))]
+        headers = [(b"x-attempt", b"%d.%d" % (request.number, len(request.attempts) - 1))]
         if request.has_key:
             headers.append((b"idempotency-key", b"%d" % request.number))
         method = "GET" if request.kind == "read" else "POST"

@@ -133,7 +133,7 @@ class StatefulShop:
     # -- the application ------------------------------------------------------------------------------------
 
     async def handle(self, instance: int, scope, send) -> None:
-        number, attempt = map(int, dict(scope["headers"])[b"attempt"].split(b"."))
+        number, attempt = map(int, dict(scope["headers"])[b"x-attempt"].split(b"."))
         request, state = self.requests[number], synod.state()
         execution = Execution(len(self._executions), [_text(state)])
         self._executions.append(execution)
@@ -413,7 +413,7 @@ class StatefulShop:
     async def exchange(self, client: PeerClient, request: Request, door: Peer) -> None:
         """Send the latest attempt of a request, and record what it is told."""
         attempt = request.attempts[-1]
-        headers = [(b"attempt", b"%d.%d" % (request.number, len(request.attempts) - 1))]
+        headers = [(b"x-attempt", b"%d.%d" % (request.number, len(request.attempts) - 1))]
         if request.has_key:
             headers.append((b"idempotency-key", b"%d" % request.number))
         method, path = "GET" if request.kind == "read" else "POST", f"/items/{request.item}/{request.kind}".encode()

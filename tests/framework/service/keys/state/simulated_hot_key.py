@@ -68,7 +68,7 @@ class HotKey:
 
     def _service(self, instance: int) -> synod.Service:
         async def app(scope, _receive, send) -> None:
-            number, attempt = map(int, dict(scope["headers"])[b"attempt"].split(b"."))
+            number, attempt = map(int, dict(scope["headers"])[b"x-attempt"].split(b"."))
             kind = self._requests[number].kind
             execution = self._begin(self._requests[number].attempts[attempt])
             if kind != "read":

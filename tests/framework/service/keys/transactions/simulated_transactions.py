@@ -121,7 +121,7 @@ class AtomicBank:
 
     def _service(self, instance: int) -> synod.Service:
         async def app(scope, _receive, send) -> None:
-            index, attempt = map(int, dict(scope["headers"])[b"attempt"].split(b"."))
+            index, attempt = map(int, dict(scope["headers"])[b"x-attempt"].split(b"."))
             request = self._requests[index]
             number = await execute(request, request.attempts[attempt])
             status, headers = 409 if request.kind == "reject" else 200, [(b"execution", b"%d" % number)]
