@@ -2,6 +2,7 @@
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
+import copy
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from uuid import UUID
@@ -144,7 +145,7 @@ async def test_a_write_with_very_many_values_conflicts_with_its_whole_table(town
     reader, writer = pair
     book = Book(tags=[*map(str, range(2 * NARROW_MAX))])
     assert (await counted(town, reader, {"tags__contains": "300"}, lambda: writer.put(book)))[0] == 1
-    book.pages += 1
+    book = copy.replace(book, pages=book.pages + 1)
     assert await counted(town, reader, {"title": "emma"}, lambda: writer.put(book)) == (0, Cost(1, 1, 1))
 
 
