@@ -1,6 +1,7 @@
 """A restarted transaction function finds the instances of Django's ORM among its arguments as they were at the call."""
 
 import sys
+import threading
 import weakref
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -9,8 +10,11 @@ import pytest
 from asgiref.local import Local
 from django.apps import AppConfig
 from django.apps.registry import Apps
+from django.core.paginator import Paginator
 from django.db import connections, models
 from django.db.models import Prefetch
+from django.forms import modelform_factory
+from django.http import HttpRequest
 from django.utils.functional import SimpleLazyObject
 from fastapi import FastAPI
 from starlette.testclient import TestClient
@@ -18,6 +22,7 @@ from starlette.testclient import TestClient
 import synod
 from framework.django_urls import urlconf
 from synod.framework.service import _service
+from synod.framework.tables.snapshots import Snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -47,6 +52,7 @@ def shop(synod_cell, tmp_path, monkeypatch):
         class Order(models.Model):
             id = models.AutoField(primary_key=True)
             customer = models.ForeignKey(Customer, models.CASCADE, related_name="orders")
+            notes = models.JSONField(null=True)
             balance = models.IntegerField(default=100)
 
             class Meta:
@@ -79,7 +85,33 @@ def prefetched(shop, **options):
     return shop.customers.prefetch_related(Prefetch("orders", **options)).get()
 
 
+def request_of(user):
+    request = HttpRequest()
+    request.user = user
+    return request
+
+
+def sibling(order):
+    return order.customer.orders.all()[1]
+
+
+def first_of_siblings(shop, count=1, **fields):
+    shop.orders.bulk_create(shop.orders.model(customer_id=1, **fields) for _ in range(count))
+    return prefetched(shop).orders.all()[0]
+
+
 ARGUMENTS = {
+    "form": (
+        lambda shop: modelform_factory(shop.customers.model, fields=[])(instance=shop.customers.get()),
+        lambda form: form.instance,
+    ),
+    "page": (lambda shop: Paginator(shop.orders.order_by("id"), 5).page(1), lambda page: page[0]),
+    "request": (lambda shop: request_of(shop.customers.get()), lambda request: request.user),
+    "last": (
+        lambda shop: [*((number,) for number in range(10_000)), (shop.customers.get(),)],
+        lambda rows: rows[-1][0],
+    ),
+    "hidden": (lambda shop: request_of(request_of(shop.customers.get())), lambda request: request.user.user),
     "related": (lambda shop: shop.orders.get(), lambda order: order.customer),
     "selected": (lambda shop: shop.orders.select_related("customer").get(), lambda order: order.customer),
     "deferred": (lambda shop: shop.orders.only("id").get(), lambda order: order),
@@ -115,3 +147,77 @@ def test_an_instance_that_the_caller_saves_later_is_changed_once(shop):
     shop.run(charge, customer := shop.customers.get())
     customer.save()
     assert (len(shop.attempts), shop.customers.get().balance) == (2, 90)
+
+
+def in_another_thread(function):
+    def run():
+        function()
+        connections.close_all()
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    thread.join()
+
+
+@pytest.mark.parametrize("is_in_place", [False, True])
+def test_a_restart_keeps_what_other_code_has_done_to_a_shared_instance(shop, is_in_place):
+    order = shop.orders.get()
+    order.notes = []
+
+    def cancel():
+        if is_in_place:
+            order.notes.append("canceled")
+            order.save()
+        else:
+            order.notes = ["canceled"]
+
+    def read(order):
+        seen = [*order.notes]
+        if not shop.attempts:
+            in_another_thread(cancel)
+        order.customer.balance -= 10
+        return seen
+
+    shop.run(read, order)
+    assert (shop.attempts, order.notes, order.customer.balance) == ([[], ["canceled"]], ["canceled"], 90)
+
+
+def test_an_instance_that_both_have_changed_prevents_a_restart(shop):
+    def charge(customer):
+        customer.balance -= 10
+        in_another_thread(lambda: setattr(customer, "balance", customer.balance + 1))
+        customer.save()
+
+    with pytest.raises(synod.UserError, match="both it and other code have changed one Customer"):
+        shop.run(charge, shop.customers.get())
+    assert shop.customers.get().balance == 100
+
+
+def test_a_call_does_not_read_the_siblings_of_its_argument(shop, monkeypatch):
+    """A loop over prefetched rows would be quadratic. A sibling is still changed once."""
+    sizes, add = [], Snapshot.add
+
+    def add_and_count(snapshot, *args, **kwargs):
+        add(snapshot, *args, **kwargs)
+        sizes.append(len(snapshot.objects) + len(snapshot.others))
+
+    def charge(order):
+        sibling(order).balance -= 10
+        sibling(order).save()
+
+    monkeypatch.setattr(Snapshot, "add", add_and_count)
+    shop.run(charge, first_of_siblings(shop, 200))
+    assert (len(shop.attempts), shop.orders.get(id=2).balance) == (2, 90)
+    assert max(sizes) < 100
+
+
+def test_a_list_in_a_row_is_restored_or_prevents_a_restart(shop):
+    def note(order):
+        order.notes.append("paid")
+        order.save()
+
+    with pytest.raises(synod.UserError, match="a list or dict in a prefetched Order"):
+        shop.run(lambda order: note(sibling(order)), first_of_siblings(shop, notes=[]))
+    shop.run(lambda request: note(request.user), request_of(shop.orders.get(id=2)))
+    shop.run(lambda number: note(shop.orders.get(id=number)), 2)  # as the error advises
+    assert shop.orders.get(id=2).notes == ["paid", "paid"]
