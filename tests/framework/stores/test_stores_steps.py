@@ -126,6 +126,31 @@ def test_named_steps_may_differ_between_attempts(connection: sqlite3.Connection)
     assert add(connection, 0) == 111
 
 
+@each(*ONE_OF_EACH)
+async def test_a_second_pass_under_one_lock_needs_its_own_name(store: Store) -> None:
+    """A retry under the same lock has the same values. With a new lock, as the error advises, it may have others."""
+    async with store.connect() as connection:
+
+        async def reserve(amount: int, token: int = 1) -> None:
+            async with store.kind.fenced(connection, key="a", token=token, idempotency_key="1", step="reserve"):
+                await store.set_stock(connection, await store.stock(connection) + amount)
+
+        await reserve(1)
+        await reserve(1)
+        with pytest.raises(LocalProtocolError, match=r"variable amount.*its own name"):
+            await reserve(10)
+        await reserve(100, token=2)
+    assert await store.look() == 1
+
+
+def test_two_blocks_under_one_lock_cannot_share_a_name(connection: sqlite3.Connection) -> None:
+    step: dict[str, Any] = {"key": "a", "token": 1, "idempotency_key": "1", "step": "reserve"}
+    with synod.fenced(connection, **step):
+        add(connection, 1)
+    with pytest.raises(LocalProtocolError, match="another block"), synod.fenced(connection, **step):
+        add(connection, 10)
+
+
 def test_another_request_cannot_continue_the_steps(connection: sqlite3.Connection) -> None:
     """It has the same idempotency key and another body."""
 

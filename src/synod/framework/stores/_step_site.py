@@ -51,6 +51,21 @@ def difference_from(block: Block, record: str) -> str:
     return f"its variable {changed[0]} has another value now" if changed else ""
 
 
+def check_same_pass(block: Block, record: str) -> None:
+    """Check that a step which was committed under the same lock is being retried, and does not share its name with another pass.
+
+    Raises:
+        LocalProtocolError: it may be another pass.
+    """
+    is_same_site = json.loads(record)[:3] == [block.module, block.code.co_qualname, block.line]
+    if difference := difference_from(block, record) if is_same_site else "that was another block":
+        raise LocalProtocolError(
+            f"step={block.step!r} has already been committed with this fencing token, but {difference}. Skipping the "
+            f"block at {block.site} could drop a write, so it has written nothing. Give each pass its own name, as in "
+            "step=f'invoice-{invoice.id}'. If this is a retry, keep the name, and acquire the lock again first."
+        )
+
+
 def other_item(block: Block, difference: str) -> LocalProtocolError:
     """Return the error for a step that must not be skipped."""
     return LocalProtocolError(

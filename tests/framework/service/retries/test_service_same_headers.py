@@ -22,6 +22,7 @@ OTHER_CALLERS = [
     ("host", "1.shop.example:8000", "2.shop.example:8000"),
     ("x-forwarded-host", "acme.example", "globex.example"),
     ("forwarded", "for=192.0.2.1;host=acme.example", "for=192.0.2.1;host=globex.example"),
+    ("signature", 'keyId="acme"', 'keyId="globex"'),
     ("origin", "https://acme.example", "https://globex.example"),
     *((name, "17", "42") for name in ("x-patient-id", "x-trace-user", "x-content-owner", "content-owner", "sec-user")),
     *(
@@ -36,6 +37,7 @@ SAME_CALLERS = [
     ("host", "Acme.example:8000", "acme.example:8001"),
     ("forwarded", 'for=192.0.2.1;host="acme.example:443"', "for=192.0.2.2;proto=https;host=acme.example"),
     *((name, "1", "2") for name in ("x-forwarded-server", "x-varnish", "x-b3-spanid", "x-stainless-retry-count")),
+    *((name, "1", "2") for name in ("webhook-timestamp", "x-cloudtasks-taskretrycount", "x-client-port", "alt-used")),
 ]
 
 ID = "5e0c7a14-92bd-4c38-b6f1-0a9d3e72c845"
@@ -127,9 +129,60 @@ async def test_a_fenced_answer_needs_the_same_headers(synod_cell):
             assert (await client.post("/items/a", headers=once("1001") | {"host": "acme"})).json() == "acme"
             assert not await is_replayed_to_another_host(client, ID, "/items/b", [ID])
             assert await is_replayed_to_another_host(client, ID, "/items/c")
-            for user, status in (("ann", 200), ("bob", 422)):
-                response = await client.post("/items/d", headers=once(ID) | {"authorization": user}, content=ID)
-                assert response.status_code == status
+
+
+@both_kinds
+async def test_a_stored_response_needs_the_same_token_if_its_key_is_in_the_body(kind, synod_cell):
+    async with serving(open_shop(kind)) as client:
+        for user, status in (("ann", 200), ("bob", 422), ("ann", 200)):
+            response = await client.post("/items/a", headers=once(ID) | {"x-auth-token": user}, content=ID)
+            assert response.status_code == status
+
+
+@pytest.mark.parametrize("way", ["steps", "own-key", "calls"])
+async def test_only_its_caller_completes_a_half_done_request(synod_cell, way):
+    """A random UUID lets the caller renew its token, even if the UUID is in the body. Otherwise the error's cure works."""
+    api, outages = FastAPI(), []
+    service = synod.Service("shop", api, key="/transfers/{name}", fenced=True)
+
+    def book(side, **options):
+        with synod.fenced(db, **options):
+            db.execute("INSERT INTO bookings VALUES (?)", [side])
+
+    @service.writes(key="/sides/{side}")
+    async def book_in_a_call(side: str) -> None:
+        book(side)
+
+    @api.post("/transfers/{name}")
+    async def transfer(name: str):
+        run = synod.current_run()
+        own = {"key": name, "token": run.token, "idempotency_key": run.idempotency_key} if way == "own-key" else {}
+        for side in ("debit", "credit"):
+            await book_in_a_call(side) if way == "calls" else book(side, step=side, **own)
+            if outages:
+                raise HTTPException(outages.pop())
+
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        db.execute("CREATE TABLE bookings (side)")
+        async with serving(service) as client:
+            for key, path, header, status in (
+                ("1001", "a", "authorization", 422),
+                (ID, ID, "authorization", 422),
+                (ID, "b", "x-patient-id", 422),
+                (ID, "c", "authorization", 200),
+                (ID, "d", "x-auth-token", 200),
+                (ID, "e", "webhook-signature", 200),
+            ):
+                outages.append(503)
+                responses = [
+                    await client.post(f"/transfers/{path}", headers=once(key) | {header: value}, content=key)
+                    for value in ("first", "second", "first")
+                ]
+                assert [response.status_code for response in responses] == [503, status, 200], path
+                if status == 422:
+                    assert problem(responses[1]) == (422, "perhaps")
+                    assert "the first attempt's headers" in responses[1].text
+        assert db.execute("SELECT side FROM bookings").fetchall() == [("debit",), ("credit",)] * 6
 
 
 @pytest.mark.parametrize("mark", [synod.unkeyed(), synod.writes(key="/carts/{cart}")], ids=["unkeyed", "keyed"])

@@ -165,8 +165,8 @@ class KeyedFunction[**P, R]:
         - A call with other arguments gets the first result, and logs a warning, so a loop over one key must not skip
           the items of an earlier attempt. It raises `OutcomeUnknown` instead if the credentials differ too, or with
           `synod.fenced` without state. In a route without a key, other credentials or another body are enough.
-        - A call raises `OutcomeUnknown` if the request has another host name or other custom headers, and its
-          idempotency key has fewer than 20 characters, or is in its URL or body.
+        - A call raises `OutcomeUnknown` if the request has another host name or other headers, and its idempotency key
+          has fewer than 20 characters, or is in its URL or body. A random UUID in the body lets tokens differ.
         - Calls that change their order are matched by their arguments within 8 positions. If the first attempt made
           only some of them, one can be skipped, and another then raises `OutcomeUnknown`.
         - A call raises `OutcomeUnknown`, and is not repeated, if its result was larger than 64 KiB, or if the handler

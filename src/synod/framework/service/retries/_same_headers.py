@@ -8,6 +8,9 @@ of one caller, and a retry must repeat all others. An omission costs a 422 inste
     has 20 characters or more, and is in neither URL nor body  credentials (`_credentials`)
     is any other                                               credentials, host name, and headers except `_MAY_DIFFER`
 
+A stored response skips the application's login. The answers of `synod.fenced` and the results of calls do not, and refusing them
+can leave a request half done. So their tokens may be renewed if the key is a random UUID that is only in the body.
+
 The hash is stored. So a change to what it covers gives 422 to the retries that cross that upgrade, unless it gets a new field.
 """
 
@@ -22,7 +25,7 @@ from urllib.parse import quote
 from synod.framework.runs import GENERATED_KEY_PREFIX
 from synod.framework.service.kinds import Write
 
-from ._credentials import STANDARD
+from ._credentials import is_token, is_unguessable
 
 HEADERS_HASH: Final = b"call-headers"
 """The header with which the call of a keyed function carries the hash of its request."""
@@ -36,12 +39,15 @@ _MAY_DIFFER: Final = frozenset(
         # the connection, and the encoding of the request and of the response
         "connection expect http2-settings keep-alive priority proxy-connection te trailer transfer-encoding upgrade",
         "accept accept-charset accept-encoding accept-language cache-control pragma user-agent",
+        "alt-used early-data grpc-timeout",
         "content-digest content-length content-md5 content-type digest",
         # the way through proxies
         "cdn-loop via x-forwarded-for x-forwarded-port x-forwarded-proto x-forwarded-scheme x-forwarded-server",
         "cf-connecting-ip cf-ipcountry cf-visitor fastly-client-ip fly-client-ip fly-region true-client-ip x-client-ip",
         "x-original-forwarded-for x-real-ip x-azure-clientip x-azure-socketip x-envoy-external-address x-envoy-internal",
+        "x-client-port",
         # the IDs of one attempt
+        "x-amzn-requestid x-kong-request-id x-unique-id",
         "request-id x-request-id x-correlation-id correlation-id x-ms-client-request-id postman-token x-varnish",
         "cf-ray fly-request-id x-amz-cf-id x-appgw-trace-id x-arr-log-id x-azure-ref x-vercel-id",
         # tracing
@@ -52,14 +58,15 @@ _MAY_DIFFER: Final = frozenset(
         "date x-amz-date x-ms-date x-timestamp x-auth-timestamp x-queue-start x-request-start x-timer",
         "amz-sdk-invocation-id amz-sdk-request x-attempt x-retry-attempt x-retry-count x-stainless-retry-count",
         "x-envoy-attempt-count x-envoy-expected-rq-timeout-ms x-envoy-is-timeout-retry",
+        "connect-time total-route-time webhook-timestamp x-request-timestamp",
+        "upstash-retried x-slack-retry-num x-slack-retry-reason x-cloudtasks-tasketa x-cloudtasks-taskexecutioncount",
+        "x-cloudtasks-taskpreviousresponse x-cloudtasks-taskretrycount x-cloudtasks-taskretryreason",
         # proofs that are made for one attempt
-        "dpop signature x-signature x-nonce x-auth-nonce x-captcha-token x-csrf-token x-csrftoken x-xsrf-token",
+        "dpop x-signature x-nonce x-auth-nonce x-captcha-token x-csrf-token x-csrftoken x-xsrf-token",
     )
     for name in names.split()
 )
 _MAY_DIFFER_PREFIXES: Final = (b"sec-ch-", b"sec-fetch-", b"synod-", b"x-b3-")
-
-_COMPARED_ELSEWHERE: Final = STANDARD | {b"idempotency-key"}
 
 _INSTANCE: Final = re.compile(rb"^(\[.*\]|[\d.]+|localhost)(:\d+)?$|:\d+$")
 """An IP address or a port. A retry may go to those of another instance."""
@@ -78,6 +85,7 @@ class SameHeaders:
     def __init__(self, idempotency_key: str, write: Write) -> None:
         self._key = idempotency_key
         self._headers = [*write.headers]  # the application may add its own
+        self._url = write.path, write.query
         self._tail = b""
         self._secrets: list[set[bytes]] = []
         """The spellings of each part of the key that only its sender may know. Of `pay-UUID`, that is the UUID."""
@@ -94,11 +102,14 @@ class SameHeaders:
             self._secrets = [forms for forms in self._secrets if not any(form in text for form in forms)]
             self._tail = text[-3 * len(self._key) :]  # an escape has three characters
 
-    def hash(self) -> str:
+    def hash(self, *, skips_login: bool = False) -> str:
         """Return a hash of the headers, or "" if the key itself tells its sender from other callers."""
         if self._secrets or self._key.startswith(GENERATED_KEY_PREFIX):
             return ""
-        lines = [b"%s: %s\n" % header for header in sorted(_lasting(self._headers), key=itemgetter(0))]
+        headers = sorted(_lasting(self._headers), key=itemgetter(0))
+        if not skips_login and is_unguessable(self._key, *self._url):
+            headers = [(name, value) for name, value in headers if not is_token(name)]
+        lines = [b"%s: %s\n" % header for header in headers]
         return hashlib.blake2b(b"".join([self._key.encode(), b"\n", *lines]), digest_size=12).hexdigest()
 
 
@@ -114,7 +125,7 @@ def _lasting(headers: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[bytes, by
             for host in _FORWARDED_HOST.findall(value) if name == b"forwarded" else value.split(b","):
                 if host_name := _INSTANCE.sub(b"", host.strip().lower()):
                     yield name, host_name
-        elif not (name in _MAY_DIFFER or name.startswith(_MAY_DIFFER_PREFIXES) or name in _COMPARED_ELSEWHERE):
+        elif not (name in _MAY_DIFFER or name.startswith(_MAY_DIFFER_PREFIXES) or name == b"idempotency-key"):
             yield name, value
 
 

@@ -130,8 +130,9 @@ class StoredResponse(NamedTuple):
             raise Problem(
                 422,
                 "this Idempotency-Key was already used with another host name or other headers, so the stored response "
-                "is withheld. If this is a retry, an earlier attempt has been processed. Read the resource instead of "
-                "sending the request again. Use a random UUID as the Idempotency-Key of each new request.",
+                "is withheld. If this is a retry, an earlier attempt may have been applied in whole or in part, so send "
+                "it again with the first attempt's headers. For each new request, use a random UUID that is in neither "
+                "the URL nor the body.",
                 applied=True,
             )
 

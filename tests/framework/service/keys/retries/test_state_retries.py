@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import sqlite3
 import uuid
 
@@ -220,13 +221,16 @@ async def test_a_retry_may_skip_an_earlier_change_of_the_same_key(kind):
 @both_kinds
 async def test_a_refreshed_token_repeats_nothing_and_another_user_gets_no_result(kind):
     async with open_till(kind) as till:
-        await till.post(503, authorization="old")
-        assert (await till.post(authorization="new")).json() == 1
-        assert problem(await till.post(authorization="newer")) == (422, "perhaps")
-        assert problem(await till.post(authorization="new", content=b"other")) == (422, "no")
-        assert (await till.post(path="/unkeyed", authorization="ann")).json() == 2
-        assert (await till.post(path="/unkeyed", authorization="bob")).status_code == 422
-        assert await till.total() == 2
+        post = functools.partial(till.post, key="5e0c7a14-92bd-4c38-b6f1-0a9d3e72c845")
+        await post(503, authorization="old")
+        assert (await post(authorization="new")).json() == 1
+        assert problem(await post(authorization="newer")) == (422, "perhaps")
+        assert problem(await post(authorization="new", content=b"other")) == (422, "no")
+        assert (await post(path="/unkeyed", authorization="ann")).json() == 2
+        assert (await post(path="/unkeyed", authorization="bob")).status_code == 422
+        await till.post(503, key="short", authorization="ann")
+        assert problem(await till.post(key="short", authorization="bob")) == (422, "perhaps")
+        assert await till.total() == 3
 
 
 @both_kinds

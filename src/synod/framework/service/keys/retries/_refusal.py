@@ -24,9 +24,13 @@ def refusal_in(status: int, headers: Mapping[bytes, bytes]) -> Problem | None:
     token there. Other causes of a 409 are a busy key, which has `Retry-After`, and a deadlock, which was not applied.
     """
     if status == 422:
-        cause = "this Idempotency-Key was already used with other content, credentials or headers"
+        detail = (
+            "this Idempotency-Key was already used with other content, credentials or headers. If this is a retry, send "
+            "it again with the first attempt's headers and body. Otherwise check what was applied before you send a "
+            "new request with a new Idempotency-Key."
+        )
     elif status == 409 and b"retry-after" not in headers and headers.get(APPLIED_HEADER) != b"no":
-        cause = "an earlier attempt of this request has made changes from which a retry cannot continue"
+        detail = f"an earlier attempt of this request has made changes from which a retry cannot continue. {ADVICE}"
     else:
         return None
-    return Problem(status, f"{cause}. {ADVICE}", applied=True)
+    return Problem(status, detail, applied=True)
