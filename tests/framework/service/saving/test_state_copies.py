@@ -102,8 +102,7 @@ def test_half_of_a_transfer_fails_beside_a_sent_call(atomic, caller):
 
 def test_a_copy_that_equals_the_own_state_by_chance_is_not_saved(atomic):
     async def reward():
-        synod.state()["balance"] += 10
-        (await bank.app.state_of("/accounts/bob"))["balance"] += 10
+        synod.state()["bonus"] = (await bank.app.state_of("/accounts/carl"))["bonus"] = 10
 
     bank = Bank(atomic)
     assert bank.post(reward) == (500, STORED, STORED)
