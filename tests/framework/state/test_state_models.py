@@ -304,7 +304,7 @@ def test_a_service_saves_and_reads_models():
 @pytest.mark.usefixtures("synod_cell")
 def test_each_route_that_changes_its_state_too_late_is_logged_once(caplog):
     async def late(tasks: BackgroundTasks):
-        tasks.add_task(add)
+        tasks.add_task(synod.state().update, count=1)
 
     api = FastAPI(dependencies=[Depends(late)])
     api.post("/items/{sku}/first")(lambda: 1)
