@@ -49,11 +49,6 @@ class Write[Answer = Any]:
 
         `answer` is then the step's stored result. Once the request is complete, a step's `answer` is the request's
         result instead, as plain JSON data.
-
-        An unnamed step is identified by its function's name, its position among that function's blocks, and how many
-        times the attempt has passed it. A retry can therefore skip a conditional step safely. In a loop, it skips as
-        many iterations as were committed. If a variable that such an iteration reads has another value in the retry, the
-        block raises `LocalProtocolError`: name it with `step=`.
         """
         self._outcome.status.is_noticed = True
         return self._outcome.was_applied
