@@ -9,6 +9,7 @@ import pytest
 from django.db import DatabaseError, connection, connections, transaction
 from django.db.backends.signals import connection_created
 from django.db.models.expressions import RawSQL
+from django.http import HttpResponse
 from psycopg import IsolationLevel, sql
 
 import synod
@@ -27,8 +28,16 @@ SCHEMAS = {
         CREATE TABLE audited (text text);
         CREATE TABLE flagged (text text);
         CREATE TABLE balanced (n int);
+        CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.at = now(); RETURN NEW; END$$;
+        CREATE TRIGGER touch BEFORE UPDATE ON stamped FOR EACH ROW EXECUTE FUNCTION touch();
+        CREATE FUNCTION shown(comment text) RETURNS text LANGUAGE plpgsql AS $$BEGIN
+            comment := trim(comment);
+            RETURN CASE WHEN comment = '' THEN CASE WHEN true THEN comment END ELSE comment END; END$$;
+        CREATE FUNCTION choose(n int) RETURNS void LANGUAGE plpgsql AS $$BEGIN
+            CASE n WHEN 0 THEN NULL; ELSE INSERT INTO notes VALUES (CASE n WHEN 1 THEN 'one' END); END CASE; END$$;
         CREATE VIEW clock AS SELECT now() AS at;
         CREATE FUNCTION note(what text) RETURNS void LANGUAGE sql AS 'INSERT INTO notes VALUES (what)';
+        CREATE OPERATOR !! (RIGHTARG = text, FUNCTION = note);
         CREATE FUNCTION share(n int) RETURNS int LANGUAGE sql AS 'SELECT 100 / n';
         CREATE FUNCTION total() RETURNS int LANGUAGE plpgsql AS $$DECLARE n int; BEGIN SELECT count(*) INTO n FROM notes; RETURN n; END$$;
         CREATE FUNCTION dynamic() RETURNS void LANGUAGE plpgsql AS $$BEGIN EXECUTE 'SELECT note(''dynamic'')'; END$$;
@@ -55,7 +64,7 @@ SCHEMAS = {
 }
 
 TENANT = "SELECT coalesce(current_setting('shop.tenant', true), '')"
-IS_NEW = "SELECT at = statement_timestamp() FROM clock"
+IS_NEW = "SELECT now() = statement_timestamp()"
 
 
 def run(statement, values=None):
@@ -112,9 +121,19 @@ def compiled_setting():
         connection.invoices.create(name=setting)
 
 
+def wrapped_setting():
+    with connection.execute_wrapper(lambda execute, statement, *rest: execute(f"{LOCAL}; {statement}", *rest)):
+        run(A)
+
+
+def rename_invoices():
+    return connection.invoices.update(name=RawSQL("(SELECT at::text FROM clock)", []))
+
+
 A, B = "INSERT INTO notes VALUES ('a')", "INSERT INTO notes VALUES ('b')"
 NOTES = "SELECT text FROM notes ORDER BY 1"
 LOCAL = "SET LOCAL shop.tenant = 'house'"
+REPEATABLE = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"
 LOCKS = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"
 
 # The steps of each program, and what happens to it after the use of a table.
@@ -139,18 +158,26 @@ POSTGRES = {
     "local setting that is rolled back": (RESTARTS, A, block(LOCAL, "SELECT share(0)"), TENANT),
     "anything in the only block": (RESTARTS, block(LOCAL, "DO $$BEGIN PERFORM note('a'); END$$", "SELECT dynamic()", B)),
     "clock first": (RESTARTS, "SELECT total()", IS_NEW, "INSERT INTO stamped DEFAULT VALUES", A),
-    "repeatable read": (RESTARTS, block("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", A)),
+    "clock after a setting": (RESTARTS, "SET shop.tenant = 'ann'", "INSERT INTO stamped VALUES (now())", A),
+    "hidden clock": (RESTARTS, A, "INSERT INTO stamped DEFAULT VALUES", "UPDATE stamped SET at = NULL", rename_invoices),
+    "column named as a command": (RESTARTS, A, "SELECT shown('text')", B),
+    "write in a CASE statement": (RESTARTS, "SELECT choose(1)"),
+    "later block that only locks": (RESTARTS, A, block(LOCAL, "SELECT pg_advisory_xact_lock(1)", NOTES), TENANT, LOCKS, B),
+    "hidden write in a block that locks": (RESTARTS, A, block("SELECT pg_advisory_xact_lock(1)", "SELECT !! 'b'")),
+    "repeatable read": (RESTARTS, block(REPEATABLE, A)),
+    "semicolons": (RESTARTS, block(f"{REPEATABLE};", "LOCK TABLE notes;", A)),
+    "isolation level and a write in one text": (RESTARTS, block(f"{REPEATABLE}; {A}")),
     "serializable read": (RESTARTS, serializable, block(NOTES), A),
     "local setting": (REFUSED, block(LOCAL, A), TENANT),
-    "set_config": (REFUSED, A, block("SELECT set_config('shop.tenant', 'house', true)"), TENANT),
+    "set_config": (REFUSED, A, block("SELECT set_config('shop.tenant', 'house', true)", B), TENANT),
+    "local setting of a wrapper": (REFUSED, wrapped_setting, TENANT),
     "set_config in RawSQL": (REFUSED, compiled_setting, TENANT),
     "local setting in a trigger": (REFUSED, "INSERT INTO flagged VALUES ('a')", TENANT),
     "transaction lock": (REFUSED, block("SELECT pg_advisory_xact_lock(1)", A), LOCKS),
     "temporary table": (REFUSED, block("CREATE TEMP TABLE t (n int) ON COMMIT DROP"), "TABLE t"),
     "clock": (REFUSED, A, "SELECT CURRENT_TIMESTAMP = statement_timestamp()"),
-    "clock in a view": (REFUSED, A, IS_NEW),
-    "clock in a default": (REFUSED, A, "INSERT INTO stamped DEFAULT VALUES RETURNING at = statement_timestamp()"),
-    "dynamic SQL": (REFUSED, A, "SELECT dynamic()"),
+    "now": (REFUSED, A, IS_NEW),
+    "dynamic SQL": (REFUSED, "SELECT dynamic()", A),
     "procedure that commits": (REFUSED, A, "CALL twice()"),
     "do": (REFUSED, "DO $$BEGIN PERFORM note('a'); END$$"),
     "vacuum": (REFUSED, A, "VACUUM notes"),
@@ -159,6 +186,7 @@ POSTGRES = {
     "isolation level of a statement": (REFUSED, A, block("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "SHOW transaction_isolation", B)),
     "isolation level of the driver": (REFUSED, serializable, A, block("SHOW transaction_isolation")),
     "serializable write": (REFUSED, serializable, block(A)),
+    "isolation level after a setting": (RUNS_ONCE, "SET shop.tenant = 'ann'", block(REPEATABLE, "SHOW transaction_isolation", A)),
     "session lock": (RUNS_ONCE, "SELECT pg_advisory_lock(1)", A, "SELECT pg_advisory_unlock(1)", LOCKS),
     "commit of the driver": (RUNS_ONCE, A, commit_in_driver, B),
 }  # fmt: skip
@@ -174,6 +202,7 @@ SQLITE = {
         "SELECT * FROM shipments",
     ),
     "new table": (RESTARTS, "CREATE TABLE extra (n)", "PRAGMA table_info(extra)", A),
+    "pragmas that read": (RESTARTS, A, "PRAGMA user_version", "PRAGMA main.foreign_keys;", "PRAGMA quick_check(1)"),
     "first write rolls back": (RESTARTS, "INSERT INTO strict VALUES (1)", A),
     "trigger that rolls back": (REFUSED, A, "INSERT INTO strict VALUES (1)", B),
     "or rollback": (REFUSED, A, "INSERT OR ROLLBACK INTO notes VALUES ('a')", B),
@@ -252,6 +281,71 @@ def test_sql_works_as_without_synod_or_is_refused(shop, database, synod_cell, na
         for call in (lambda: shop.post(view).raise_for_status(), lambda: apart(shop.app.transaction(view))):
             assert outcome_of(call) == expected
             assert len(seen) == (2 if fate == RESTARTS else 1)
+
+
+@in_postgres
+@pytest.mark.usefixtures("schema")
+@pytest.mark.parametrize("status", [200, 409, 500])
+def test_a_caught_refusal_fails_the_attempt_and_names_its_cause(shop, database, status):
+    @shop.app.transaction
+    def buy():
+        shop.count()
+        with transaction.atomic():
+            run(t"/* first */ SET LOCAL shop.tenant = {'secret':l}")
+            note("a")
+        run(TENANT)
+
+    def view():
+        with contextlib.suppress(synod.UserError):
+            buy()
+        with contextlib.suppress(synod.UserError):
+            run("SELECT pg_advisory_lock(1)")
+        return HttpResponse(status=status)
+
+    def raise_another_error():
+        view()
+        raise LookupError
+
+    response = shop.post(view)
+    assert (response.status_code, "secret" in response.text) == (500, False)
+    assert "`SET LOCAL shop.tenant ...`" in response.json()["detail"]
+    with pytest.raises(synod.UserError, match="SET LOCAL"):
+        apart(shop.app.transaction(view))
+    with pytest.raises(LookupError):
+        apart(shop.app.transaction(raise_another_error))
+    assert (run(NOTES), shop.tally.blocking.get()) == ([], None)
+
+
+@in_postgres
+@pytest.mark.usefixtures("schema")
+@pytest.mark.parametrize("around", [contextlib.nullcontext, transaction.atomic])
+def test_a_view_that_has_saved_can_run_any_sql(shop, database, around):
+    def view():
+        note("first")
+        with around():  # as with ATOMIC_REQUESTS
+            shop.count()
+            asyncio.run(synod.current_run().save())
+            block(LOCAL, A)()
+        return HttpResponse(repr(run(TENANT)))
+
+    assert shop.post(view).text == "[('',)]"
+    assert (run(NOTES), shop.tally.blocking.get()) == ([("a",), ("first",)], Tally(1))
+
+
+@in_postgres
+@pytest.mark.usefixtures("schema")
+def test_a_setting_works_on_a_standby(shop, database):
+    # These functions stand in for those of a server in recovery.
+    run("CREATE FUNCTION pg_is_in_recovery() RETURNS bool LANGUAGE sql AS 'SELECT true'")
+    run("CREATE FUNCTION pg_current_xact_id() RETURNS xid8 LANGUAGE plpgsql AS $$BEGIN RAISE 'in recovery'; END$$")
+    connections.settings["default"]["OPTIONS"]["options"] = "-c search_path=postgres,pg_catalog"
+
+    def view():
+        shop.count()
+        run("SET shop.tenant = 'ann'")
+        return HttpResponse(repr(run(TENANT)))
+
+    assert shop.post(view).text == "[('ann',)]"
 
 
 @in_postgres

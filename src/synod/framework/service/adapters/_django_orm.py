@@ -46,7 +46,9 @@ def _sql_of(connection: Any) -> HeldSql | None:
 
 
 def _execute(execute: Any) -> Any:
-    def executing(self: Any, sql: object, params: object = None) -> Any:
+    """Django calls this method last, with the text that the application's `execute_wrapper` functions have made."""
+
+    def executing(self: Any, sql: object, params: object, *_: object) -> Any:
         reset_cursor(self)
         if _SETTING.match(sql if isinstance(sql, str) else text_of(sql, self.db.connection)):
             note_setting(self.db, (sql, params))
@@ -59,7 +61,7 @@ def _execute(execute: Any) -> Any:
 
 
 def _execute_many(execute: Any) -> Any:
-    def executing(self: Any, sql: object, param_list: Any) -> Any:
+    def executing(self: Any, sql: object, param_list: Any, *_: object) -> Any:
         reset_cursor(self)
         if (held := _sql_of(self.db)) is None:
             return execute(self, sql, param_list)
@@ -212,8 +214,8 @@ def _close(close: Any) -> Any:
 _CONNECTION: Final = "django.db.backends.base.base:BaseDatabaseWrapper"
 
 PATCHES: Final = (
-    Patch("orm", "django.db.backends.utils:CursorWrapper.execute", _execute),
-    Patch("orm", "django.db.backends.utils:CursorWrapper.executemany", _execute_many),
+    Patch("orm", "django.db.backends.utils:CursorWrapper._execute", _execute),
+    Patch("orm", "django.db.backends.utils:CursorWrapper._executemany", _execute_many),
     Patch("orm", "django.db.backends.utils:CursorWrapper.callproc", _call_procedure),
     Patch("orm", "django.db.backends.utils:CursorWrapper.__getattr__", _get_from_driver),
     Patch("orm", f"{_POSTGRES}:CursorDebugWrapper.copy", _copy, partial(_has_debug_method, "copy"), _POSTGRES),

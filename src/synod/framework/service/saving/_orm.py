@@ -4,6 +4,7 @@ the attempt                                               its SQL
 --------------------------------------------------------  -----------
 runs again                                                rolled back
 is certainly not saved, and synod responds with an error  rolled back, because the client will retry
+has had a statement refused, even if it caught the error  rolled back
 is a sent call that has failed                            rolled back, because synod will retry
 may have been saved                                       held until that is known
 ends in any other way, also with an error of its view     committed, as without synod

@@ -26,6 +26,7 @@ Holding is exact only for a statement that cannot tell whether it shares its tra
 the ways in which it can, such as `now()` and `SET LOCAL`. Such a statement or block is held only while it has the transaction to
 itself. Where that is impossible, the attempt *escapes*: everything is committed, Django works as it does without synod, and the
 attempt must not run again. If that would commit a write of an attempt that has used a table, the statement is refused instead.
+A refusal fails the whole attempt, even if the application catches it, because the code has done only a part of its work.
 
 The threads of an attempt share one held transaction for each database, so that each sees the rows of the others. If two of them
 need that transaction at once, the attempt escapes without a refusal, because that depends on timing. It also escapes if it cannot
@@ -49,14 +50,16 @@ from typing import Any, Final
 
 from synod.base import UserError
 from synod.framework._effects import before_effect
+from synod.framework._errors import UnsavedChange
 from synod.framework._loops import running_loop
+from synod.framework.state import unsaved
 from synod.framework.state.commit import CURRENT_SUBMISSION, Submission
 from synod.runtime.contexts import uninherited
 
 from ._held_transaction import BROKEN, HeldTransaction, Twin, reset_cursor
 from ._postgres import Definitions, has_plain_blocks, is_deadlock
 from ._sqlite import Rollbacks
-from ._statements import Effect, parse, text_of
+from ._statements import Effect, parse, start_of, text_of
 
 type Hook = Callable[[], object]
 
@@ -77,8 +80,10 @@ _SCHEMAS: Final[dict[str, type[Definitions | Rollbacks]]] = {"postgresql": Defin
 _CHANGES: Final = Effect.WRITES | Effect.SETS
 """What a lost attempt must undo."""
 
-_OWN_TRANSACTION: Final = "SQL that needs its own transaction, as CALL and now() do"
-_AFTER_LINGERING: Final = "SQL that follows a transaction with its own settings or locks, as with SET LOCAL"
+_ADVICE: Final = (
+    "Move that SQL into a function with @app.task that uses no table, and send the task from here. A `def` handler can "
+    "also save before that SQL, with `asyncio.run(synod.current_run().save())`."
+)
 
 
 @dataclass
@@ -115,6 +120,7 @@ class HeldSql:
 
     Attributes:
         is_open: whether writes are still held. That ends with an escape or with `end`.
+        refusal: the error of a refused statement, which has failed the attempt.
         submission: the attempt's latest commit of records.
     """
 
@@ -136,7 +142,9 @@ class HeldSql:
         self._hooks: list[_DeferredHook] = []
         self._is_lost = False  # whether `end` has decided to roll back
         self._has_run_statement = False
+        self._lingering_text = ""  # the latest statement with `Effect.LINGERS`
         self.is_open = True
+        self.refusal: UserError | None = None
         self.submission = Submission()
 
     @staticmethod
@@ -204,7 +212,7 @@ class HeldSql:
         text = text_of(sql, connection.connection)
         with self._lock:
             if not connection.autocommit:
-                self._prepare_in_block(cursor, self._effects_of(text, connection))
+                self._prepare_in_block(cursor, text)
             elif (joined := self._prepare_in_autocommit_mode(connection, text)) is not None:
                 held, effects = joined
                 held.adopt(cursor)  # another thread may have begun the transaction
@@ -222,10 +230,13 @@ class HeldSql:
     def _effects_of(self, text: str, connection: Any) -> Effect:
         statement = parse(text, connection.vendor)
         kind = _SCHEMAS.get(connection.vendor)
-        if kind is None or connection.needs_rollback or not (self._held or self._may_restart()):
-            return statement.effects
-        schema = self._schemas.setdefault(connection.alias, kind())
-        return schema.effects_of(statement, Twin(connection).connection)
+        effects = statement.effects
+        if kind is not None and (self._held or self._may_restart()):
+            schema = self._schemas.setdefault(connection.alias, kind())
+            effects = schema.effects_of(statement, Twin(connection).connection)
+        if Effect.LINGERS in effects:
+            self._lingering_text = text
+        return effects
 
     def _prepare_in_autocommit_mode(self, connection: Any, text: str) -> tuple[HeldTransaction, Effect] | None:
         """Return the held transaction in which a statement must run, with its effects, or None if it runs as without synod."""
@@ -233,23 +244,23 @@ class HeldSql:
         if not self.is_open:
             return None
         effects = self._effects_of(text, connection)
-        if effects & (Effect.ESCAPES | Effect.UNWRAPPED) or (held is not None and Effect.BEGINS in effects):
-            self._escape_or_refuse(effects, _OWN_TRANSACTION)
+        if effects & (Effect.ESCAPES | Effect.UNWRAPPED) or (held is not None and not held.can_take(effects)):
+            self._escape_or_refuse(effects, start_of(text))
             return None
         if held is None and effects & _CHANGES:
             held = self._hold_or_escape(connection, effects)
         return None if held is None else (held, effects)
 
-    def _prepare_in_block(self, cursor: Any, effects: Effect) -> None:
+    def _prepare_in_block(self, cursor: Any, text: str) -> None:
         """Prepare the connection's block for a statement, and note the statement in it."""
         connection = cursor.db
         if connection.needs_rollback:  # Django refuses the statement
             return
+        effects = self._effects_of(text, connection)
         block = self._blocks.get(connection)
         held = None if block is None else block.held
-        # Without `atomic`, a block goes on after its commit.
-        if Effect.ESCAPES in effects or (held and (Effect.BEGINS in effects or Effect.LINGERS in held.effects)):
-            self._escape_or_refuse(effects, _OWN_TRANSACTION)
+        if Effect.ESCAPES in effects or (held is not None and not held.can_take(effects)):
+            self._escape_or_refuse(effects, start_of(text))
             if block is not None and (block.is_empty or effects & (Effect.COMMITS | Effect.ROLLS_BACK)):
                 self._make_real(connection, block, effects)
         if block is None:  # `begin_block` has not seen it, so it is an outer block
@@ -283,7 +294,7 @@ class HeldSql:
         with self._lock:
             held = self._join_or_escape(connection)
             if held is not None and held.vendor == "postgresql" and not has_plain_blocks(connection):
-                self._escape_or_refuse(Effect.NONE, "a block with its own isolation level")
+                self._escape_or_refuse(Effect.NONE, "A block with its own isolation level")
             elif held is not None:
                 held.mark()
                 connection.autocommit = False  # only Django's view changes
@@ -307,7 +318,10 @@ class HeldSql:
                 if block.effects & _CHANGES:
                     self._escape()
             elif block.held is not None:
-                block.held.confirm(block.effects)
+                if block.effects == Effect.LINGERS and not block.held.has_written_since_mark():
+                    block.held.return_to_mark()  # ends its settings and locks, as its commit would
+                else:
+                    block.held.confirm(block.effects)
             elif block.effects & _CHANGES:  # a real block, which becomes a held one
                 try:
                     block.held = self._hold_or_escape(connection, block.effects)
@@ -378,7 +392,7 @@ class HeldSql:
         """Notice an outer block before the attempt adds a hook to it, so that a lost attempt can remove that hook."""
         if self.is_open and connection not in self._blocks:
             with connection.cursor() as cursor:
-                self._prepare_in_block(cursor, Effect.NONE)
+                self._prepare_in_block(cursor, "")
 
     def defer(self, hook: Hook, *, is_robust: bool) -> bool:
         """Keep a hook that Django would call at once, in autocommit mode. Return False if there is no commit to wait for."""
@@ -411,7 +425,8 @@ class HeldSql:
         elif self._is_in_block(held) or held.was_committed or not held.has_settings_of(connection):
             self._escape()
         elif Effect.LINGERS in held.effects:
-            self._escape_or_refuse(Effect.NONE, _AFTER_LINGERING)
+            cause = start_of(self._lingering_text) if self._lingering_text else "its own isolation level"
+            self._escape_or_refuse(Effect.NONE, f"A transaction with {cause}, which more SQL follows,")
         return held if self.is_open else None
 
     def _may_hold(self, connection: Any) -> bool:
@@ -430,7 +445,7 @@ class HeldSql:
             return None
         held = HeldTransaction(connection, self)
         if Effect.ESCAPES in held.effects:
-            self._escape_or_refuse(effects, "a write at the isolation level SERIALIZABLE")
+            self._escape_or_refuse(effects, "A write at the isolation level SERIALIZABLE")
             return None
         if not connection.autocommit:
             held.confirm(effects)
@@ -442,23 +457,26 @@ class HeldSql:
         """Escape, because of a statement or a block that cannot be held exactly.
 
         Raises:
-            UserError: that would commit a write, while the attempt can still lose a conflict. Nothing has changed.
+            UserError: that would commit a write, while the attempt can still lose a conflict.
         """
         for held in self._held.values():
             effects |= held.effects
         if self.is_open and Effect.WRITES in effects and self._may_restart():
             try:
-                before_effect(f"an early commit of Django's database ({what})")
-            except UserError as refusal:
-                refusal.add_note(
-                    "Unless the isolation level is SERIALIZABLE, you can also put all the SQL into one `atomic` block."
+                before_effect("an early commit of Django's database")
+            except UserError:
+                cause = (
+                    "an early commit of Django's database was refused, because this code is a transaction on tables, "
+                    f"and runs again after a conflict. {what} needs that commit"
                 )
-                raise
+                self.refusal = self.refusal or unsaved(UnsavedChange, cause, _ADVICE, outcome="Nothing was written.")
         self._escape()
 
     def _escape(self) -> None:
-        """Commit what is held, and hold nothing more."""
+        """Commit what is held, and hold nothing more. After a refusal, raise that error instead."""
         if self.is_open:
+            if self.refusal is not None:
+                raise self.refusal
             self.is_open = False
             self._note_escape()
             self._end_transactions()
@@ -488,6 +506,8 @@ class HeldSql:
 
     def saving(self) -> contextlib.AbstractContextManager[object]:
         """Return the context manager in which the attempt saves its records. Raise `UserError` if its rows are lost."""
+        if self.refusal is not None:
+            raise self.refusal
         if not all(held.was_committed for held in self._ended_early()):
             raise UserError(f"{BROKEN}. Nothing was saved. Use Django's cursor instead of `connection.connection`.")
         return CURRENT_SUBMISSION.set(self.submission if self.is_pending else None)
@@ -512,7 +532,7 @@ class HeldSql:
         with self._lock:
             if self.is_open:  # otherwise an escape or an earlier call has decided the outcome
                 self.is_open = False
-                self._is_lost = is_lost
+                self._is_lost = is_lost or self.refusal is not None
             hooks = self._hooks
             self._hooks = []
             for connection, block in list(self._blocks.items()):

@@ -136,7 +136,7 @@ class HeldTransaction:
             self._witness = uuid.uuid4().hex
             self._driver.execute("REPLACE INTO temp.synod_witness VALUES (1, ?)", [self._witness])
         elif self.vendor == "postgresql":
-            self._witness = self._ask("SELECT pg_current_xact_id()::text")
+            self._witness = self._ask("SELECT CASE WHEN NOT pg_is_in_recovery() THEN pg_current_xact_id()::text END")
 
     def _ask(self, query: str, *values: object) -> Any:
         """Return the value of a query. This uses the driver, because Django refuses to run on an event loop."""
@@ -164,6 +164,11 @@ class HeldTransaction:
             if self._was_committed is None and self._driver.info.transaction_status == _IDLE:
                 self._was_committed = self._ask("SELECT pg_xact_status(%s::xid8) = 'committed'", self._witness)
         return bool(self._was_committed)
+
+    def can_take(self, effects: Effect) -> bool:
+        """Return whether a statement can follow those that are held."""
+        follows_write = Effect.BEGINS in effects and Effect.WRITES in self.effects
+        return not (follows_write or Effect.ISOLATES in effects or Effect.LINGERS in self.effects)
 
     def has_settings_of(self, connection: Any) -> bool:
         """Return whether a connection's statements would have the same role and settings in this transaction."""
@@ -218,7 +223,8 @@ class HeldTransaction:
         for row in rows:
             yield row
             self.confirm(Effect.WRITES)
-            self.mark()
+            self._driver.execute(f"RELEASE SAVEPOINT {_MARK}")  # as `mark` does, without the cost of Django's cursor
+            self._driver.execute(f"SAVEPOINT {_MARK}")
 
     def mark(self) -> None:
         """Keep the statements so far. The old mark is released only now, because SQLite cannot while rows are unfetched."""
@@ -230,6 +236,11 @@ class HeldTransaction:
     def return_to_mark(self) -> None:
         """Undo the statements since `mark`."""
         self._twin.run(f"ROLLBACK TO SAVEPOINT {_MARK}")
+
+    def has_written_since_mark(self) -> bool:
+        """Ask PostgreSQL, where a savepoint gets an ID of its own with its first write."""
+        ids = self._ask("SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'")
+        return bool(ids > 1)
 
     def confirm(self, effects: Effect) -> None:
         """Raise the error that a commit of the latest statements would raise, or else note their effects.

@@ -22,8 +22,6 @@ _DEFINITIONS: Final = """
     UNION ALL SELECT name, 'use', false, pg_get_viewdef(oid) FROM relation WHERE relkind = 'v'
     UNION ALL SELECT name, 'use', false, concat(pg_get_expr(polqual, polrelid), ';', pg_get_expr(polwithcheck, polrelid))
         FROM relation JOIN pg_policy ON polrelid = relation.oid
-    UNION ALL SELECT name, 'insert', false, pg_get_expr(adbin, adrelid)
-        FROM relation JOIN pg_attrdef ON adrelid = relation.oid
     UNION ALL SELECT name, 'write', false, tgfoid::regproc || '()'
         FROM relation JOIN pg_trigger ON tgrelid = relation.oid WHERE NOT tgisinternal
     UNION ALL SELECT name, 'write', false, conrelid::regclass::text
@@ -37,7 +35,6 @@ _DEFINITIONS: Final = """
 A temporary table may be emptied at the commit, and a rule may do anything, so both count as dynamic SQL."""
 
 _NATIVE_FUNCTIONS: Final = (
-    (r"(now|transaction_timestamp|txid_.*|pg_current_xact_id.*|pg_current_snapshot|moddatetime)\(", Effect.BEGINS),
     (r"pg_(try_)?advisory_xact_lock", Effect.LINGERS),
     (r"pg_(try_)?advisory_", Effect.ESCAPES),
     (r"pg_notify\(", Effect.WRITES),
@@ -45,7 +42,7 @@ _NATIVE_FUNCTIONS: Final = (
     # A lost attempt leaves a gap in a sequence, as any rollback does.
     (r"(nextval|currval|lastval|clock_timestamp|timeofday|pg_sleep.*|pg_.*_size|system|bernoulli)\(", Effect.NONE),
     (r"(random.*|gen_random_.*|gen_salt|uuid.*|array_shuffle|array_sample|pgp_.*|pg_is_in_recovery)\(", Effect.NONE),
-    (r"tsvector_update_trigger|suppress_redundant_updates_trigger", Effect.NONE),
+    (r"txid_status|moddatetime|tsvector_update_trigger|suppress_redundant_updates_trigger", Effect.NONE),
 )
 """Any other native function only reads, unless it is volatile."""
 
@@ -59,7 +56,7 @@ _SETTINGS: Final = """
 
 
 class Definitions:
-    """The functions, triggers, views, policies and defaults of one database, as far as an attempt has needed them."""
+    """The functions, triggers, views and policies of one database, as far as an attempt has needed them."""
 
     def __init__(self) -> None:
         self._known: dict[str, list[tuple[str, Statement]]] = {}
@@ -71,11 +68,8 @@ class Definitions:
             before = effects, len(names)
             names |= {name.removesuffix("(") for name in names}  # as in `INSERT INTO orders (id)`
             self._load(names.difference(self._known), connection)
-            occasions = {"use"}
-            if Effect.WRITES in effects:
-                occasions |= {"write", "insert"} if names & {"insert", "default", "copy"} else {"write"}
             for occasion, definition in [known for name in names for known in self._known[name]]:
-                if occasion in occasions:
+                if occasion == "use" or Effect.WRITES in effects:
                     effects |= definition.effects
                     names |= definition.names
             if (effects, len(names)) == before:
