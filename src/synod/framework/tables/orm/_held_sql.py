@@ -259,7 +259,8 @@ class HeldSql:
         effects = self._effects_of(text, connection)
         block = self._blocks.get(connection)
         held = None if block is None else block.held
-        if Effect.ESCAPES in effects or (held is not None and not held.can_take(effects)):
+        # Without `atomic`, a block goes on after its commit.
+        if Effect.ESCAPES in effects or (held and (Effect.LINGERS in held.effects or not held.can_take(effects))):
             self._escape_or_refuse(effects, start_of(text))
             if block is not None and (block.is_empty or effects & (Effect.COMMITS | Effect.ROLLS_BACK)):
                 self._make_real(connection, block, effects)

@@ -166,9 +166,9 @@ class HeldTransaction:
         return bool(self._was_committed)
 
     def can_take(self, effects: Effect) -> bool:
-        """Return whether a statement can follow those that are held."""
+        """Return whether a statement works the same although its transaction has begun already."""
         follows_write = Effect.BEGINS in effects and Effect.WRITES in self.effects
-        return not (follows_write or Effect.ISOLATES in effects or Effect.LINGERS in self.effects)
+        return not (follows_write or Effect.ISOLATES in effects)
 
     def has_settings_of(self, connection: Any) -> bool:
         """Return whether a connection's statements would have the same role and settings in this transaction."""
