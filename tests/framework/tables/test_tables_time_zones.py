@@ -1,6 +1,6 @@
-"""A filter never compares a time without a time zone with times that have one, nor the reverse."""
+"""A filter never compares a time without a time zone with times that have one, nor the reverse, except in UTC."""
 
-# ruff: noqa: F401, F811, DTZ001 -- pytest collects the imported fixtures, and naive times are the subject
+# ruff: noqa: F401, F811, DTZ001, DTZ901 -- pytest collects the imported fixtures, and naive times are the subject
 
 import datetime as dt
 from typing import Annotated
@@ -17,6 +17,7 @@ from synod.framework.state import BadQuery
 NAIVE = dt.datetime(2027, 1, 5, 12)
 AWARE = NAIVE.replace(tzinfo=dt.UTC)
 BERLIN = dt.timezone(dt.timedelta(hours=1))
+IN_BERLIN = AWARE.astimezone(BERLIN)
 
 
 class Rides:
@@ -42,7 +43,7 @@ class Rides:
 @in_both
 @pytest.mark.parametrize(
     ("kind", "stored", "other"),
-    [(dt.datetime, AWARE, NAIVE), (dt.datetime, NAIVE, AWARE), (dt.time, AWARE.timetz(), NAIVE.time())],
+    [(dt.datetime, AWARE, NAIVE), (dt.datetime, NAIVE, IN_BERLIN), (dt.time, AWARE.timetz(), NAIVE.time())],
 )
 async def test_a_filter_needs_the_kind_of_time_that_is_stored(options, kind, stored, other):
     async with (rides := Rides(options, kind)).app:
@@ -70,7 +71,7 @@ async def test_a_filter_needs_the_kind_of_time_that_is_stored(options, kind, sto
 
 
 @in_cell
-@pytest.mark.parametrize(("kind", "right", "wrong"), [(AwareDatetime, AWARE, NAIVE), (NaiveDatetime, NAIVE, AWARE)])
+@pytest.mark.parametrize(("kind", "right", "wrong"), [(AwareDatetime, AWARE, NAIVE), (NaiveDatetime, NAIVE, IN_BERLIN)])
 async def test_a_declared_kind_needs_no_record(options, kind, right, wrong):
     async with (rides := Rides(options, kind)).app:
         for records in rides.table, rides.view:
@@ -86,7 +87,7 @@ async def test_a_field_with_both_kinds_allows_both(options):
         await rides.add(dt.datetime(9999, 1, 1))
         await rides.add(AWARE, rider="bob")
         for records in rides.table, rides.view:
-            assert await records.count(rider="ann", at__gte=AWARE) == 1
+            assert await records.count(rider="ann", at__gte=IN_BERLIN) == 1
             assert await records.count(rider="bob", at__gte=NAIVE) == 1
 
 
@@ -110,3 +111,15 @@ async def test_a_validator_may_add_the_zone(options, zone):
         else:
             with pytest.raises(BadQuery, match="no time zone"):
                 await rides.table.count(at__gte=NAIVE)
+
+
+@in_both
+@pytest.mark.parametrize(("kind", "stored"), [(dt.datetime, NAIVE), (NaiveDatetime, NAIVE), (AwareDatetime, AWARE)])
+async def test_utc_and_the_extremes_fit_both_kinds(options, kind, stored):
+    async with (rides := Rides(options, kind)).app:
+        await rides.add(stored)
+        for records in rides.table, rides.view:
+            assert await records.count(at__gte=AWARE, at__lte="2027-01-05T12:00Z") == 1
+            assert await records.count(at=AWARE) == 1
+            assert await records.count(at__gt=AWARE) == 0
+            assert await records.count(at__gte=dt.datetime.min, at__lte=dt.datetime.max) == 1

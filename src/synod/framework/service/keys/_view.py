@@ -62,7 +62,7 @@ class View[T]:
     `datetime.now()`, gets a warning, and comparisons keep its second value.
 
     Text sorts by its code points. Datetimes compare as instants. A filter's time must have a time zone if the field's times
-    have one, and otherwise none. `None` and values of the wrong type sort first, and match no range.
+    have one. Otherwise it must have none, or be in UTC. `None` and values of the wrong type sort first, and match no range.
 
     Example:
         ```python

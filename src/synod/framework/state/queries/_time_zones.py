@@ -3,7 +3,8 @@
 Columns count a naive time as UTC, so such a filter would be wrong by the offset of the machine's zone. `AwareDatetime` and
 `NaiveDatetime` say which kind a field has. For `datetime` and `time`, only the records tell. So until a process has seen a stored
 value of a filter's kind, each such query first reads one of the records that its other filters match. A field with both kinds
-allows both. A date has no kind, and stands for midnight.
+allows both. A date has no kind, and stands for midnight. Nor has a filter in UTC, which is exact for naive times in UTC, nor have
+`datetime.min` and `datetime.max`.
 """
 
 import contextlib
@@ -19,6 +20,7 @@ from ._view_query import ViewSpec
 
 _DATE: Final = re.compile("[0-9]{4}-?[0-9]{2}-?[0-9]{2}")
 _CLOCK: Final = re.compile(r"(?:^|[T ])[0-9]{2}:[0-9]{2}[0-9:.]*([Z+-])?")
+_FITS_BOTH: Final = re.compile(r"(Z|[+-]00:?00)$|^0001-01-01T00:00:00(?!\.)|^9999-12-31T23:59:59\.999999")
 
 _DECLARED: Final = {"AwareDatetime": True, "NaiveDatetime": False}
 
@@ -77,12 +79,12 @@ def _kind_of_filter(spec: ViewSpec, name: str, given: object, *, is_range: bool)
         form = column.parse(given)
     except ValueError:  # the query has its own error for that
         return None
-    if (is_aware := _is_aware(form)) is None or (name, is_aware) in spec.time_kinds:
+    if (is_aware := _is_aware(form)) is None or (name, is_aware) in spec.time_kinds or _FITS_BOTH.search(str(form)):
         return None
     with contextlib.suppress(ValueError):
         converted = column.parse(spec.lookup_value(name, given))
         if not is_range or column_value(column.kind, converted) == column_value(column.kind, form):
-            return _is_aware(converted)
+            return None if _FITS_BOTH.search(str(converted)) else _is_aware(converted)
     return is_aware
 
 
