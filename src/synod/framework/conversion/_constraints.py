@@ -17,7 +17,8 @@ from typing import Annotated, Any
 from synod.runtime.annotations import aliased_types, field_types
 
 from ._dump import DumpedModel, Mismatch, Place, are_plain, dump, is_model
-from ._load import load
+from ._fields import has_parameters
+from ._load import load, misfits
 from ._warnings import warn_once
 
 
@@ -52,9 +53,8 @@ class Constraint:
         import pydantic
 
         try:
-            if (
-                self._has_constrained_arguments
-            ):  # pydantic does not look into an object, and its class does not know the arguments
+            # pydantic does not look into an object, and its class does not know the arguments.
+            if self._has_constrained_arguments:
                 value = self._adapter.dump_python(value, round_trip=True, warnings=False)
             self._adapter.validate_python(value)
         except pydantic.ValidationError as error:
@@ -67,7 +67,7 @@ class Constraint:
 def check_constraints(form: Any, kind: type, *, stored: dict[str, Any]) -> None:
     """Raise `Mismatch` if the result of a `dump` violates a constraint more often than the state that it replaces."""
     is_constrained = any(_constraints_of(record.source.__class__) for _, record in _records(form, ()))
-    if is_constrained and (found := [*_violations(form, kind)]):
+    if (is_constrained or has_parameters(kind)) and (found := [*_violations(form, kind)]):
         allowed = Counter(rule for rule, _ in (_violations(stored, kind) if stored else ()))
         for rule, error in found:
             if not allowed[rule]:
@@ -90,6 +90,7 @@ def _violations(form: Any, kind: type) -> Iterator[tuple[object, Mismatch]]:
         loaded = dump(load(form, kind))
     except Mismatch:  # such as a stored state that `put` replaces because it does not fit
         return
+    yield from misfits(form, kind)
     for place, record in _records(loaded, ()):
         owner = record.source.__class__
         for field, constraint in _constraints_of(owner):

@@ -1,6 +1,7 @@
 """A uniform view of the fields of pydantic models, dataclasses and typed dictionaries."""
 
 import dataclasses
+import functools
 import types
 import typing
 from collections.abc import Callable, Mapping
@@ -59,16 +60,32 @@ def stored_fields(kind: type) -> tuple[ClassField, ...]:
     return tuple(_of_dataclass(field, hints.get(field.name, Any)) for field in dataclasses.fields(kind))
 
 
-def alternatives(kind: object) -> tuple[Any, ...]:
-    """Return the plain types behind unions, `Annotated`, `NewType` and type aliases."""
+def alternatives(kind: object, *, as_written: bool = False) -> tuple[Any, ...]:
+    """Return the plain types behind unions, `Annotated`, `NewType` and type aliases. `as_written` ignores an alias's arguments."""
     origin, inner = typing.get_origin(kind), typing.get_args(kind)
     if origin in (typing.Union, types.UnionType):
-        return tuple(one for option in inner for one in alternatives(option))
+        return tuple(one for option in inner for one in alternatives(option, as_written=as_written))
     if origin is typing.Annotated:
-        return alternatives(inner[0])
-    if aliased := aliased_types(kind):
-        return alternatives(aliased[0])
+        return alternatives(inner[0], as_written=as_written)
+    if aliased := aliased_types(origin if as_written and origin else kind):
+        return alternatives(aliased[0], as_written=as_written)
     return (kind,)
+
+
+@functools.lru_cache(maxsize=1024)
+def has_parameters(model: type) -> bool:
+    """Return whether a model may contain a generic class or alias, outside the classes that pydantic validates."""
+    seen: set[int] = set()
+    parts: list[Any] = [model]
+    for part in parts:
+        origin = typing.get_origin(part) or part
+        if id(part) not in seen and not hasattr(origin, "__pydantic_validator__"):
+            if hasattr(origin, "__parameters__") and origin is not types.UnionType:
+                return True
+            seen.add(id(part))
+            fields = stored_fields(origin) if isinstance(origin, type) else ()
+            parts += [*typing.get_args(part), *aliased_types(part), *(field.annotation for field in fields)]
+    return False
 
 
 def check_annotations(kind: type) -> None:

@@ -87,6 +87,9 @@ class Reader:
         if origin in MAPPINGS:
             return self._dict(origin, inner, where)
         if aliased_types(origin) or typing.is_typeddict(origin) or is_model(origin):
+            if inner and (hasattr(origin, "__pydantic_config__") or _suits_pydantic(kind, ())):
+                with contextlib.suppress(UnsupportedType):  # workers of 0.12.0 must give the same results
+                    return self._by_pydantic(kind, where)
             return self._plan_once(kind, where)
         return self._by_pydantic(kind, where)
 
@@ -361,6 +364,20 @@ def _is_required(hint: object, *, default: bool) -> bool:
     while (origin := typing.get_origin(hint)) in (Annotated, typing.ReadOnly):
         hint = typing.get_args(hint)[0]
     return origin is typing.Required or (default and origin is not typing.NotRequired)
+
+
+def _suits_pydantic(kind: Any, outer: tuple[object, ...]) -> bool:
+    """Whether pydantic reads a type well. It ignores the arguments of a base, and a tree of unions takes exponential time."""
+    origin = typing.get_origin(kind) or kind
+    if hasattr(origin, "__pydantic_validator__"):
+        return True
+    bases = {typing.get_origin(base) for base in getattr(origin, "__orig_bases__", ())}
+    if origin in outer or bases - {None, typing.Generic}:
+        return False
+    parts = [*aliased_types(origin), *(field.annotation for field in class_fields(origin))]
+    return all(_suits_pydantic(part, outer) for part in typing.get_args(kind)) and all(
+        _suits_pydantic(part, (*outer, origin)) for part in parts
+    )
 
 
 def _class_names(kind: Any, seen: list[object]) -> set[str]:
