@@ -4,13 +4,15 @@
 
 import contextlib
 import datetime as dt
-from typing import Annotated
+from dataclasses import make_dataclass
+from typing import Annotated, Any
 from uuid import UUID, uuid4
 
 import pytest
 from pydantic import AfterValidator, AliasChoices, Field, create_model
 
 import synod
+from framework.conversion.generic_types import Page
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import accept, in_both, in_cell
@@ -28,11 +30,11 @@ STORED = {"email": "Ann@x", "city": "Bonn", "note": "Hi", "plan": "member", "blo
 class Release:
     """The first release, with some other fields. None drops a field."""
 
-    def __init__(self, options, template="/riders/{id}", **changes):
+    def __init__(self, options, template="/riders/{id}", unique=("email",), index=("city",), **changes):
         fields = {name: field for name, field in (FIRST | changes).items() if field is not None}
         self.options, self.model = options, create_model("Rider", id=int, **fields)
         self.app = synod.Service("rides", **options)
-        self.riders = self.app.table(template, self.model, unique=["email"], index=["city"])
+        self.riders = self.app.table(template, self.model, unique=[*unique], index=[*index])
 
         @self.app.transaction
         async def add(number, **values):
@@ -200,3 +202,99 @@ async def test_a_changed_view_is_refused_until_the_keys_fit(options, refusal, de
         assert ("supplier: Field required" in text, "migrate" in text) == (True, False)
         await write("tea", {"supplier": "Lee"})
         await deploy(release(name, supplier=str)[0])
+
+
+@in_cell
+@pytest.mark.parametrize("fields", [{"sold": (int, 0)}, {"sold": int}, {"sold": (int, 0), "shelf": int}])
+async def test_a_view_does_not_replace_an_unrelated_one(options, deploy, fields):
+    def release(model):
+        app = synod.Service("rides", **{"state": True, "atomic": True} | options)
+        app.view("/items/{sku}", model)
+
+        @app.writes(key="/items/{sku}")
+        async def write(sku: str):
+            synod.state().update(stock=2, shelf=1)
+
+        return app, write
+
+    old, write = release(create_model("Low", stock=int, shelf=int))
+    async with old:
+        await write("tea")
+        await deploy(release(create_model("Sold", **fields))[0])
+
+
+@in_both
+@pytest.mark.parametrize("other_changes", [{}, {"age": (int, 0)}])
+async def test_a_new_index_of_a_changed_field_needs_a_migration(options, refusal, deploy, other_changes):
+    async with (old := Release(options)).app:
+        await old.add(1)
+    async with Release(options, note=LOWER).app:
+        for lookup in {"unique": ["email", "note"]}, {"index": ["city", "note"]}:
+            new = Release(options, note=LOWER, **lookup, **other_changes)
+            assert "note shows another value" in await refusal(new.app)
+        await deploy(Release(options, note=LOWER, index=["city", "plan"]).app)
+        await Release(options, note=LOWER, **lookup, **other_changes).migrate()
+        await deploy(Release(options, note=LOWER, **lookup, **other_changes).app)
+
+
+@in_cell
+async def test_a_rollback_may_bring_an_index_back(options, refusal, deploy):
+    async with (old := Release(options)).app:
+        await old.add(1)
+    lowered = {"email": LOWER, "city": LOWER}
+    await accept(Release(options, **lowered).app)
+    for lookups in {}, {"unique": [], "index": []}, {"unique": [], "index": []}, {}:
+        await deploy(Release(options, **lowered, **lookups).app)
+    assert "city shows another value" in await refusal(Release(options, **lowered, unique=["city"]).app)
+
+
+@in_both
+async def test_a_function_may_convert_the_values_for_a_validator(options, deploy):
+    async with (old := Release(options)).app:
+        await old.add(1)
+        await old.add(2, email="bob@x")
+        new = {"email": LOWER, "note": LOWER, "age": (int, 0)}
+        await Release(options, **new).migrate(lambda data: data.update(email=data["email"].lower()))
+        await old.add(3, email="Cy@x")
+        await deploy(Release(options, **new).app)
+
+
+class Crawls:
+    def __init__(self, options, argument):
+        self.model = make_dataclass("Crawl", [("id", int), ("page", Page[argument]), ("runs", int, 0)])
+        self.app = synod.Service("rides", **options)
+        self.table = self.app.table("/crawls/{id}", self.model)
+
+        @self.app.transaction
+        async def add(number, item):
+            await self.table.add(self.model(number, Page(item)))
+
+        @self.app.transaction
+        async def change(number, **values):
+            crawl = await self.table.get(number)
+            crawl.runs += 1
+            vars(crawl.page).update(values)
+
+        self.add, self.change = add, change
+
+
+@in_both
+@pytest.mark.parametrize("item", [None, 1.5, "7", True, {"text": "a"}])
+async def test_a_stored_misfit_of_a_type_argument_stays_usable_and_excuses_no_other(options, item):
+    async with (crawls := Crawls(options, int)).app:
+        async with (unchecked := Crawls(options, Any)).app.connect():
+            await unchecked.add(1, item)
+        await crawls.change(1, more=[2])
+        await crawls.table.migrate(lambda data: data.update(runs=5))
+        assert repr(await crawls.table.get(1)) == repr(crawls.model(1, Page(item, [2]), 5))
+        for write in crawls.add(2, item), crawls.change(1, item="x"), crawls.change(1, more=[item]):
+            with pytest.raises(synod.UserError, match="is not a valid int"):
+                await write
+
+
+@in_cell
+async def test_a_release_is_refused_if_a_changed_argument_would_load_as_plain_json(options, refusal):
+    before, after = make_dataclass("Search", [("text", str)]), make_dataclass("Search", [("text", str), ("n", int)])
+    async with (old := Crawls(options, before)).app:
+        await old.add(1, before("mugs"))
+        assert "page.item.n: Field required" in await refusal(Crawls(options, after).app)

@@ -12,6 +12,8 @@
 That running release would not find the field in new records, and would overwrite what has replaced the field. A view only reads, and
 may cover a part of the states. So only the first two rows apply to a view, and only if it replaces an earlier view.
 
+A digest covers no index. So the row about indexes also applies to an unchanged model, for the fields that it newly indexes or makes unique.
+
 A migration is recorded, because the records cannot prove it: old instances store unconverted values until the deploy ends.
 """
 
@@ -24,9 +26,10 @@ from typing import Final, NamedTuple, Protocol
 from synod.base import UserError, printable, shortened
 from synod.formats.services import Instance
 from synod.formats.state import ModelSchema, RecordMisfit, Schemas
+from synod.framework.conversion import has_parameters, misfits
 from synod.framework.state.location import Checker, checker_of
+from synod.framework.tables import changed_fields
 
-from ._changed_values import changed_fields
 from ._dropped_fields import DroppedField, dropped_fields
 from ._models import Model
 from ._releases import History
@@ -111,7 +114,15 @@ async def judge(service: str, models: Sequence[Model], history: History, search:
             else:
                 downtime = "Or stop all instances before you start this release."
             return Verdict(checked, f"{refusal(*conflict)} {downtime}")
-    return Verdict(checked, refusal(describe(refused[0]), cure) if refused else "", tuple(refused))
+    if refused:
+        return Verdict(checked, refusal(describe(refused[0]), cure), tuple(refused))
+    current = {model.digest: model for model in history.schemas.models}
+    kept = [_Change(model, current[model.published.digest]) for model in models if model.published.digest in current]
+    probes = [_showing_others(change, _new_lookups(*change)) for change in kept]
+    for model in await search([*filter(None, probes)], is_brief=True):
+        if model.misfit:
+            return Verdict(checked, refusal(describe(model), _CURE_OF_UNSTORED))
+    return Verdict(checked)
 
 
 async def _wrong_values(
@@ -136,8 +147,10 @@ async def _wrong_values(
 def _renaming(change: _Change) -> Model | None:
     """Return the probe for a field that shows its default, while its value is stored under another name."""
     model, before = change
+    if not model.published.is_table and (before is None or before.model != model.published.model):
+        return None  # another view may read another part of the state
     dropped = None if before is None else dropped_fields(before.schema, model.published.schema)
-    if dropped or (dropped is None and model.published.is_table):
+    if dropped or dropped is None:
         return change.probe(renames(model, dropped))
     return None
 
@@ -152,13 +165,30 @@ def _changing_id(change: _Change) -> Model | None:
 
 
 def _changing_index(change: _Change) -> Model | None:
-    """Return the probe for a value that queries would miss. If the previous model had such values too, only unique ones count."""
+    """Return the probe for a value that queries would miss. If the previous model had such values too, only unique fields and new indexes count."""
     model, before = change
     assert model.table is not None
     groups = model.table.unique if before and before.changed else model.table.spec.indexes
-    if fields := {name for names in groups for name in names} - {*model.table.spec.ids}:
-        return change.probe(functools.partial(changed_fields, model.table, fields))
-    return None
+    return _showing_others(change, {name for names in groups for name in names} | _new_lookups(model, before))
+
+
+def _new_lookups(model: Model, before: ModelSchema | None) -> set[str]:
+    """Return the fields that were not unique or indexed with the previous model. 0.12.0 publishes only the unique ones."""
+    if model.table is None or before is None:
+        return set()
+    columns = model.table.spec.columns
+    unique = {name for names in model.table.unique for name in names}
+    indexed = set() if before.indexed is None else {name for names in model.table.spec.indexes for name in names}
+    return {name for name in unique if columns[name].names[0] not in before.unique_fields()} | {
+        name for name in indexed if columns[name].names[0] not in (before.indexed or ())
+    }
+
+
+def _showing_others(change: _Change, fields: set[str]) -> Model | None:
+    table = change.model.table
+    if table is None or not (fields := fields - {*table.spec.ids}):
+        return None
+    return change.probe(functools.partial(changed_fields, table, fields))
 
 
 async def _generating(tables: Sequence[_Change], search: Search) -> list[ModelSchema]:
@@ -201,11 +231,12 @@ def _conflict(change: _Change, others: Sequence[Instance]) -> tuple[str, str] | 
 
 
 def _previous(model: ModelSchema, own: Sequence[ModelSchema], old: Schemas) -> ModelSchema | None:
-    """Return the model that a new one replaces. Several views can share keys, so a view replaces its namesake, or a removed view."""
+    """Return the model that a new one replaces. Several views can share keys, so a view replaces its namesake, or a removed view with a common field."""
     earlier = [other for other in old.models if (other.shape, other.is_table) == (model.shape, model.is_table)]
     kept = {other.model for other in own if (other.shape, other.is_table) == (model.shape, model.is_table)}
     namesakes = [other for other in earlier if other.model == model.model]
-    return next(iter(namesakes or [other for other in earlier if other.model not in kept]), None)
+    related = [other for other in earlier if model.is_table or other.fields().keys() & model.fields().keys()]
+    return next(iter(namesakes or [other for other in related if other.model not in kept]), None)
 
 
 def _listed(fields: Sequence[DroppedField]) -> str:
@@ -234,13 +265,20 @@ def schema_check(published: ModelSchema) -> Checker:
 
 
 def _blaming(model: Model, before: ModelSchema | None) -> Model:
-    """Return a model that overlooks the records which the previous release could not load either."""
+    """Return a model that overlooks the records which the previous release could not load either.
+
+    A part that no longer fits the argument of its type would load as plain JSON. If the schema has changed, that counts as a failure.
+    """
     if before is None:
         return model
     check_before = schema_check(before)
+    is_strict = has_parameters(model.kind) and before.schema != model.published.schema
 
     def check(key: str, state: bytes) -> str | None:
-        if not (reason := model.check(key, state)) or not (earlier := check_before(key, state)):
+        reason = model.check(key, state)
+        if is_strict and not reason and (found := misfits(model.stored(key, state), model.kind)):
+            reason = str(found[0][1])
+        if not reason or not (earlier := check_before(key, state)):
             return reason
         return None if before.is_reliable or _share_a_field(reason, earlier) else reason
 

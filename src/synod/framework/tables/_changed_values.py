@@ -33,7 +33,8 @@ from synod.framework.conversion import (
 )
 from synod.framework.state.models import decode
 from synod.framework.state.queries import respell
-from synod.framework.tables import Schema
+
+from ._schema import Schema
 
 type _Place = tuple[str | int, ...]
 
