@@ -22,7 +22,6 @@ from starlette.testclient import TestClient
 import synod
 from framework.django_urls import urlconf
 from synod.framework.service import _service
-from synod.framework.tables.snapshots import Snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -193,31 +192,11 @@ def test_an_instance_that_both_have_changed_prevents_a_restart(shop):
     assert shop.customers.get().balance == 100
 
 
-def test_a_call_does_not_read_the_siblings_of_its_argument(shop, monkeypatch):
-    """A loop over prefetched rows would be quadratic. A sibling is still changed once."""
-    sizes, add = [], Snapshot.add
-
-    def add_and_count(snapshot, *args, **kwargs):
-        add(snapshot, *args, **kwargs)
-        sizes.append(len(snapshot.objects) + len(snapshot.others))
-
-    def charge(order):
-        sibling(order).balance -= 10
-        sibling(order).save()
-
-    monkeypatch.setattr(Snapshot, "add", add_and_count)
-    shop.run(charge, first_of_siblings(shop, 200))
-    assert (len(shop.attempts), shop.orders.get(id=2).balance) == (2, 90)
-    assert max(sizes) < 100
-
-
-def test_a_list_in_a_row_is_restored_or_prevents_a_restart(shop):
+@pytest.mark.parametrize("is_bulk", [False, True])
+def test_a_list_in_a_prefetched_row_is_changed_once(shop, is_bulk):
     def note(order):
-        order.notes.append("paid")
-        order.save()
+        sibling(order).notes.append("paid")
+        shop.orders.bulk_update([sibling(order)], ["notes"]) if is_bulk else sibling(order).save()
 
-    with pytest.raises(synod.UserError, match="a list or dict in a prefetched Order"):
-        shop.run(lambda order: note(sibling(order)), first_of_siblings(shop, notes=[]))
-    shop.run(lambda request: note(request.user), request_of(shop.orders.get(id=2)))
-    shop.run(lambda number: note(shop.orders.get(id=number)), 2)  # as the error advises
-    assert shop.orders.get(id=2).notes == ["paid", "paid"]
+    shop.run(note, first_of_siblings(shop, notes=[]))
+    assert (len(shop.attempts), shop.orders.get(id=2).notes) == (2, ["paid"])

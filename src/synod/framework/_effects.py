@@ -2,7 +2,7 @@
 
     when the write begins, the attempt          the write    and the attempt
     ------------------------------------------  -----------  --------------------------------------------------
-    has used a table, and has not saved yet     is refused   may go on
+    has used a table, and has not saved yet     is refused   must not rely on it
     has not used a table, or has saved already  goes ahead   never restarts. A conflict says that the write stays
 
 A transaction function that was sent is retried after a conflict in any case, so the first row applies to it from its start.

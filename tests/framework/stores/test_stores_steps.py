@@ -143,12 +143,12 @@ async def test_a_second_pass_under_one_lock_needs_its_own_name(store: Store) -> 
     assert await store.look() == 1
 
 
-def test_two_blocks_under_one_lock_cannot_share_a_name(connection: sqlite3.Connection) -> None:
+def test_alternative_steps_under_one_lock_share_a_name(connection: sqlite3.Connection) -> None:
     step: dict[str, Any] = {"key": "a", "token": 1, "idempotency_key": "1", "step": "reserve"}
     with synod.fenced(connection, **step):
         add(connection, 1)
-    with pytest.raises(LocalProtocolError, match="another block"), synod.fenced(connection, **step):
-        add(connection, 10)
+    with synod.fenced(connection, **step) as write:
+        assert write.was_applied
 
 
 def test_another_request_cannot_continue_the_steps(connection: sqlite3.Connection) -> None:

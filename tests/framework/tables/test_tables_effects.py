@@ -121,6 +121,17 @@ class Shop:
         with self.engine.begin() as connection:
             connection.exec_driver_sql(f"WITH one AS (SELECT 1)\n-- select\n{INSERT}")
 
+    async def savepoint(self):
+        with Session(self.engine) as session:
+            with session.begin_nested():
+                session.execute(INSERT)
+            session.commit()
+
+    async def text_commit(self):
+        with Session(self.engine) as session:
+            session.execute(INSERT)
+            session.execute(sa.text("COMMIT"))
+
     async def autocommit(self):
         with self.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
             connection.execute(INSERT)
@@ -159,7 +170,16 @@ class Shop:
         await self.workers.process_request(synod.Request("write", "voucher"))
 
 
-SQL_WRITERS = [Shop.session, Shop.thread, Shop.with_clause, Shop.autocommit, Shop.async_engine, Shop.async_autocommit]
+SQL_WRITERS = [
+    Shop.session,
+    Shop.thread,
+    Shop.with_clause,
+    Shop.savepoint,
+    Shop.text_commit,
+    Shop.autocommit,
+    Shop.async_engine,
+    Shop.async_autocommit,
+]
 WRITERS = [*SQL_WRITERS, Shop.write, Shop.write_many, Shop.update, Shop.process_request, Shop.worker]
 each_caller = pytest.mark.parametrize("call", [Shop.request, Shop.function])
 each_kind = pytest.mark.parametrize("write", [Shop.session, Shop.write])

@@ -268,12 +268,47 @@ async def test_a_lost_commit_leaves_an_argument_writable(model, change):
         assert (attempts, bob, await bank.users.get("bob")) == ([0, 5], expected, expected)
 
 
-async def test_a_replaced_record_is_read_only_until_a_rollback_brings_it_back():
+@each_change
+@pytest.mark.parametrize("way", ["lost", "archived", "put back"])
+async def test_a_change_to_a_replaced_record_is_saved_or_refused(change, way):
+    bank, expected = Bank(), User(name="ann")
+    archive = bank.app.table("/archive/{name}", User)
+
+    async def replace():
+        old = await bank.ann()
+        await bank.users.put(User(name="ann", balance=100))
+        if way != "lost":
+            await (archive if way == "archived" else bank.users).put(old)
+        change(old)
+
+    async with bank.running():
+        if way == "lost":
+            with pytest.raises(synod.UserError, match="after put had replaced it"):
+                await bank.transact(replace)
+        else:
+            await bank.transact(replace)
+            change(expected)
+        assert await (archive if way == "archived" else bank.users).get("ann") == expected
+
+
+@each_change
+async def test_the_successor_of_a_record_may_change_the_parts_that_they_share(change):
+    async def replace():
+        change(await bank.users.put(copy.copy(old := await bank.ann())))
+        return old
+
+    async with Bank().running() as bank:
+        old = await bank.transact(replace)
+        change(expected := User(name="ann"))
+        assert await bank.ann() == expected
+    with refused():
+        deposit(old)
+
+
+async def test_a_rollback_brings_a_replaced_record_back():
     async def replace(user):
         await bank.users.put(User(name="ann", balance=100))
-        for change in (deposit, tag):
-            with refused():
-                change(user)
+        tag(user)
         raise ValueError
 
     async def handler():
@@ -474,3 +509,24 @@ async def test_the_record_of_the_requests_own_key_is_read_only_after_the_respons
         await client.post("/users/ann")
         await client.post("/users/ann")
     assert (refusals, "was not saved" in caplog.text) == ([5, 10], False)
+
+
+async def test_a_stream_saves_the_state_of_a_key_that_it_has_loaded_through_its_table():
+    api = fastapi.FastAPI()
+    app = synod.Service("bank", api, key="/users/{name}", state=True)
+    users = app.table("/users/{name}", User)
+
+    @api.post("/users/{name}")
+    async def chat(name: str):
+        await users.add(User(name=name))
+
+        async def words():
+            for _ in range(2):
+                tag(synod.state(User))
+                yield "word"
+
+        return fastapi.responses.StreamingResponse(words())
+
+    async with app, httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://bank") as client:
+        await client.post("/users/ann")
+        assert (await users.get("ann")).tags == ["new", "new"]

@@ -89,7 +89,6 @@ class Run:
         "key",
         "passed_blocks",
         "refusal",
-        "replay_hash",
         "root",
         "saver",
         "sender",
@@ -123,8 +122,6 @@ class Run:
         """Returns a hash of the request's credentials, if another caller could guess its `Idempotency-Key`."""
         self.headers_hash = ""
         """A hash of the headers that a retry must repeat. It is empty if the `Idempotency-Key` is long enough to need none."""
-        self.replay_hash = ""
-        """The same for a stored response, which also needs the same tokens."""
         self.is_call = False
         """Whether this is a call of a keyed function with a derived idempotency key."""
         self.chain = (*chain, service + key)

@@ -15,13 +15,13 @@ class StateCopy:
 
     def __init__(self, key: str, value: object, own: WorkingCopy | None) -> None:
         self._key, self._own = key, own
-        self._contents = Snapshot([value], with_others=True)
+        self._contents = Snapshot([value], with_others=False)  # an object such as a path fills caches when it is read
 
     def check(self) -> None:
         """Raise `UserError` if a save would leave out a change."""
         if not (changes := [change for change in self._contents.changes() if change.now != change.before]):
             return
-        saved = Snapshot([] if self._own is None else self._own.objects(), with_others=True).objects
+        saved = Snapshot([] if self._own is None else self._own.objects(), with_others=False).objects
         for change in changes:
             if id(change.value) not in saved and not any(_was_copied(change, part) for part in saved.values()):
                 raise unsaved(

@@ -41,7 +41,6 @@ class RunIds(NamedTuple):
     chain: tuple[str, ...] = ()
     sender: Callable[[], str | None] | None = None
     headers_hash: str = ""
-    replay_hash: str = ""
 
 
 NO_IDS: Final = RunIds()
@@ -100,7 +99,7 @@ class Execution:
         ids: RunIds = NO_IDS,
         caller: Caller | None = None,
     ) -> None:
-        idempotency_key, fingerprint, chain, sender, headers_hash, replay_hash = ids
+        idempotency_key, fingerprint, chain, sender, headers_hash = ids
         service = ownership.directory.service
         self._leave: Callable[[], None] | None
         if isinstance(turn, KeyTurn):
@@ -115,7 +114,7 @@ class Execution:
             self._leave = partial(turn.queue.leave, turn)
             if not turn.key:
                 run.chain = chain  # an entry would claim the key of the path `/`, which is empty
-        run.execution, run.sender, run.headers_hash, run.replay_hash = self, sender, headers_hash, replay_hash
+        run.execution, run.sender, run.headers_hash = self, sender, headers_hash
         turn.execution = self
         task = asyncio.current_task(loop)
         assert task is not None, "a request runs in a task"

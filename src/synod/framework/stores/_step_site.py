@@ -58,7 +58,7 @@ def check_same_pass(block: Block, record: str) -> None:
         LocalProtocolError: it may be another pass.
     """
     is_same_site = json.loads(record)[:3] == [block.module, block.code.co_qualname, block.line]
-    if difference := difference_from(block, record) if is_same_site else "that was another block":
+    if is_same_site and (difference := difference_from(block, record)):  # alternative steps share a name
         raise LocalProtocolError(
             f"step={block.step!r} has already been committed with this fencing token, but {difference}. Skipping the "
             f"block at {block.site} could drop a write, so it has written nothing. Give each pass its own name, as in "

@@ -105,6 +105,11 @@ class Record:
         return self._exists if self._shared is None else bool(self._shared.data)
 
     @property
+    def is_shared(self) -> bool:
+        """Whether the record is the request's own state."""
+        return self._shared is not None
+
+    @property
     def may_be_listed(self) -> bool:
         """Whether a view may have the key, although what the attempt has read is true."""
         return self.versioned.state != EMPTY or self.versioned.version is None

@@ -141,7 +141,7 @@ async def test_a_stored_response_needs_the_same_token_if_its_key_is_in_the_body(
 
 @pytest.mark.parametrize("way", ["steps", "own-key", "calls"])
 async def test_only_its_caller_completes_a_half_done_request(synod_cell, way):
-    """A random UUID lets the caller renew its token, even if the UUID is in the body. Otherwise the error's cure works."""
+    """Others may know a UUID in the body. After the refusal, the error's cure works."""
     api, outages = FastAPI(), []
     service = synod.Service("shop", api, key="/transfers/{name}", fenced=True)
 
@@ -169,9 +169,9 @@ async def test_only_its_caller_completes_a_half_done_request(synod_cell, way):
                 ("1001", "a", "authorization", 422),
                 (ID, ID, "authorization", 422),
                 (ID, "b", "x-patient-id", 422),
-                (ID, "c", "authorization", 200),
-                (ID, "d", "x-auth-token", 200),
-                (ID, "e", "webhook-signature", 200),
+                (ID, "c", "authorization", 422),
+                (ID, "d", "x-auth-token", 422),
+                (ID, "e", "x-request-id", 200),
             ):
                 outages.append(503)
                 responses = [

@@ -1,10 +1,12 @@
 """A write that changes a result of `state_of` fails, and saves nothing. After the response, the state is read-only."""
 
 import copy
+import pathlib
 from dataclasses import dataclass
 
 import fastapi
 import pytest
+from pydantic import BaseModel
 from starlette.testclient import TestClient
 
 import synod
@@ -129,6 +131,17 @@ def test_a_change_that_is_saved_or_made_to_a_further_copy_succeeds(atomic, use):
     bank, changed = Bank(atomic), STORED | {"balance": 101}
     ann = {"dict": changed, "model": changed, "part": STORED | {"partner": changed}}.get(use, STORED)
     assert bank.post(handler) == (200, ann, changed if use == "function" else STORED)
+
+
+def test_reading_a_value_that_fills_a_cache_is_no_change(atomic):
+    class Place(BaseModel):
+        city: pathlib.Path
+
+    async def handler():
+        assert (await bank.app.state_of("/accounts/bob", Place)).city.name == "Oslo"
+
+    bank = Bank(atomic)
+    assert bank.post(handler) == (200, STORED, STORED)
 
 
 @pytest.mark.parametrize("way", ["dict", "model", "earlier model", "set_state"])

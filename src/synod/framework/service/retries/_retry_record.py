@@ -33,7 +33,7 @@ class RetryRecord:
             request=short or content[:16],
             idempotency_key=run.idempotency_key,
             caller=caller_of(write, run.idempotency_key),
-            headers_hash=run.replay_hash,
+            headers_hash=run.headers_hash,
         )
 
     def stored(self, entry: Entry) -> StoredResponse | None:

@@ -8,9 +8,6 @@ of one caller, and a retry must repeat all others. An omission costs a 422 inste
     has 20 characters or more, and is in neither URL nor body  credentials (`_credentials`)
     is any other                                               credentials, host name, and headers except `_MAY_DIFFER`
 
-A stored response skips the application's login. The answers of `synod.fenced` and the results of calls do not, and refusing them
-can leave a request half done. So their tokens may be renewed if the key is a random UUID that is only in the body.
-
 The hash is stored. So a change to what it covers gives 422 to the retries that cross that upgrade, unless it gets a new field.
 """
 
@@ -24,8 +21,6 @@ from urllib.parse import quote
 
 from synod.framework.runs import GENERATED_KEY_PREFIX
 from synod.framework.service.kinds import Write
-
-from ._credentials import is_token, is_unguessable
 
 HEADERS_HASH: Final = b"call-headers"
 """The header with which the call of a keyed function carries the hash of its request."""
@@ -85,7 +80,6 @@ class SameHeaders:
     def __init__(self, idempotency_key: str, write: Write) -> None:
         self._key = idempotency_key
         self._headers = [*write.headers]  # the application may add its own
-        self._url = write.path, write.query
         self._tail = b""
         self._secrets: list[set[bytes]] = []
         """The spellings of each part of the key that only its sender may know. Of `pay-UUID`, that is the UUID."""
@@ -102,14 +96,11 @@ class SameHeaders:
             self._secrets = [forms for forms in self._secrets if not any(form in text for form in forms)]
             self._tail = text[-3 * len(self._key) :]  # an escape has three characters
 
-    def hash(self, *, skips_login: bool = False) -> str:
+    def hash(self) -> str:
         """Return a hash of the headers, or "" if the key itself tells its sender from other callers."""
         if self._secrets or self._key.startswith(GENERATED_KEY_PREFIX):
             return ""
-        headers = sorted(_lasting(self._headers), key=itemgetter(0))
-        if not skips_login and is_unguessable(self._key, *self._url):
-            headers = [(name, value) for name, value in headers if not is_token(name)]
-        lines = [b"%s: %s\n" % header for header in headers]
+        lines = [b"%s: %s\n" % header for header in sorted(_lasting(self._headers), key=itemgetter(0))]
         return hashlib.blake2b(b"".join([self._key.encode(), b"\n", *lines]), digest_size=12).hexdigest()
 
 

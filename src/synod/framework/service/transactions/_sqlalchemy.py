@@ -20,6 +20,9 @@ _BEGINS_IN_SQLITE: Final = re.compile(r"(?>\s|--.*|/\*[\s\S]*?\*/)*(INSERT|UPDAT
 _written: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 """The connections whose open transactions may have written."""
 
+_in_savepoint: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+"""The connections to SQLite whose transaction has begun with a savepoint. Its release commits, without an event."""
+
 
 def guard_sqlalchemy() -> None:
     """Listen to all engines of the process, now or once the program imports SQLAlchemy."""
@@ -41,13 +44,22 @@ def _listen() -> None:
 
 
 def _execute(connection: Any, _cursor: Any, statement: str, *_rest: Any) -> None:
-    if connection in _written or (run_if_any() is None and not open_attempts()):
+    if run_if_any() is None and not open_attempts():
         return
-    is_begin = connection.dialect.name == "sqlite" and statement.lstrip().upper().startswith("BEGIN")
-    if is_begin or Effect.WRITES not in parse(statement, connection.dialect.name).effects:
+    if connection.dialect.name == "sqlite" and not connection.connection.driver_connection.in_transaction:
+        _in_savepoint.discard(connection)
+        command = statement.lstrip().upper()
+        if command.startswith("SAVEPOINT"):
+            _in_savepoint.add(connection)
+        if command.startswith("BEGIN"):
+            return
+    effects = parse(statement, connection.dialect.name).effects
+    if Effect.COMMITS in effects:
+        _commit(connection)
+    elif Effect.WRITES not in effects:
         return
-    if _commits_at_once(connection, statement):
-        before_effect("a write of SQLAlchemy that commits at once")
+    elif connection in _in_savepoint or _commits_at_once(connection, statement):
+        before_effect("a write of SQLAlchemy that commits by itself")
     else:
         _written.add(connection)
 

@@ -39,14 +39,14 @@ class Instances:
     """
 
     def __init__(self, values: list[Any], is_own: Callable[[], bool]) -> None:
-        self._values, self._is_own = values, is_own
+        self._is_own = is_own
         self._snapshot = Snapshot((), with_others=True)
         self._own: dict[int, Any] = {}  # instances by their IDs, like the next one
         self._foreign: dict[int, Any] = {}
         self._late: list[Snapshot] = []
         if (models := sys.modules.get("django.db.models")) is not None:
             _observe(models)
-            self._snapshot = _snapshot_of(values, is_complete=False)
+            self._snapshot = _snapshot_of(values)
             _running.add(self)
 
     def note(self, instance: Any) -> None:
@@ -72,11 +72,6 @@ class Instances:
                     change.undo()
         for number in self._own.keys() & self._foreign.keys():
             return f"both it and other code have changed one {type(self._own[number]).__name__}"
-        # A late snapshot has missed an earlier change in place, as to a `JSONField`.
-        late = [instance for number, instance in self._own.items() if number not in self._snapshot.objects]
-        if doubtful := {id(one) for one in late if not {dict, list}.isdisjoint(map(type, vars(one).values()))}:
-            for number in doubtful & _snapshot_of(self._values, is_complete=True).objects.keys():
-                return f"it may have changed a list or dict in a prefetched {type(self._own[number]).__name__}"
         return None
 
     def close(self) -> None:
@@ -84,35 +79,19 @@ class Instances:
         _running.discard(self)
 
 
-def _snapshot_of(arguments: list[Any], *, is_complete: bool) -> Snapshot:
-    """Unless `is_complete`, leave out the rows that a related instance has prefetched.
-
-    Otherwise a loop that passes each order to a function would read all of `order.customer.orders` in each call.
-    """
+def _snapshot_of(arguments: list[Any]) -> Snapshot:
+    """Remember all that the arguments lead to, including prefetched rows: nothing else shows a change inside a `JSONField`."""
     models, snapshot = sys.modules["django.db.models"], Snapshot((), with_others=True)
     lazy = sys.modules["django.utils.functional"].SimpleLazyObject  # such as `request.user`
     classes = models.Model, models.QuerySet, models.query.RawQuerySet, models.Manager, lazy
-
-    def add(values: Iterable[Any]) -> tuple[list[Any], dict[int, Any]]:
-        """Return the objects that those of Django lead to, and the related instances among them."""
-        # `isinstance` would make a lazy object load itself.
-        found = [value for value in values if issubclass(type(value), classes) and id(value) not in snapshot.objects]
-        known = len(snapshot.others)
-        snapshot.add(parts := _with_states(found), with_others=True, objects_max=None)
-        related = {
-            id(one): one for state in parts[len(found) :] for one in vars(state).get("fields_cache", {}).values()
-        }
-        return snapshot.others[known:], {} if is_complete else related
-
+    # `isinstance` would make a lazy object load itself.
     holders = [value for value in arguments if not issubclass(type(value), classes)]  # such as a form or a request
     values = [*arguments, *(part for holder in holders for part in [*getattr(holder, "__dict__", {}).values()])]
-    postponed: dict[int, Any] = {}
     while values:
-        others, related = add(values)
-        postponed |= related
-        values = [value for value in others if id(value) not in related]
-    while postponed:
-        _, postponed = add(postponed.values())
+        found = [value for value in values if issubclass(type(value), classes) and id(value) not in snapshot.objects]
+        known = len(snapshot.others)
+        snapshot.add(_with_states(found), with_others=True, objects_max=None)
+        values = snapshot.others[known:]
     return snapshot
 
 
