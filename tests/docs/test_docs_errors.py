@@ -34,7 +34,7 @@ def test_every_error_is_explained() -> None:
     known = {error.__name__: error for error in errors_below(synod.SynodError) if error.__name__[0] != "_"}
     # synod handles these, or callers catch their base class.
     internal = {"UnreadableTable", "LenderLost", "OwnKey", "BadKeyArgument", "OwnerUnreachable", "KeyExpired"}
-    internal |= {"UnfinishedRequest", "NotPlain"}
+    internal |= {"UnfinishedRequest", "NotPlain", "UnsavedChange"}
     assert set(known) - set(name.findall(tables.errors())) == internal
     assert set(name.findall(unknown)) == {
         key for key, error in known.items() if issubclass(error, synod.OutcomeUnknown) and key not in internal

@@ -139,7 +139,7 @@ async def test_a_change_inside_a_field_of_a_loaded_argument_is_refused(synod_cel
 
     async with shop.app.connect():
         await shop.transact(shop.table.put, model(1, frozendict(team=[]), frozendict()))
-        with pytest.raises(synod.UserError, match="would not save"):
+        with pytest.raises(synod.UserError, match="cannot be changed here"):
             await shop.transact(tag, await shop.table.get(1))
 
 

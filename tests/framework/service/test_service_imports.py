@@ -37,7 +37,7 @@ accounts = app.table("/accounts/{name}", Account, index=["balance"])
 
 @app.task
 async def welcome(name: str) -> None:
-    (await accounts.get(name)).balance += 1
+    assert (await accounts.get(name)).balance == 0
     has_run.set()
 
 @api.post("/accounts/{name}")
