@@ -27,6 +27,7 @@ SCHEMAS = {
         CREATE TABLE stamped (at timestamptz DEFAULT now());
         CREATE TABLE audited (text text);
         CREATE TABLE flagged (text text);
+        CREATE TABLE labeled (text text DEFAULT set_config('shop.tenant', 'x', true));
         CREATE TABLE balanced (n int);
         CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.at = now(); RETURN NEW; END$$;
         CREATE TRIGGER touch BEFORE UPDATE ON stamped FOR EACH ROW EXECUTE FUNCTION touch();
@@ -172,6 +173,7 @@ POSTGRES = {
     "set_config": (REFUSED, A, block("SELECT set_config('shop.tenant', 'house', true)", B), TENANT),
     "local setting of a wrapper": (REFUSED, wrapped_setting, TENANT),
     "set_config in RawSQL": (REFUSED, compiled_setting, TENANT),
+    "local setting in a default": (REFUSED, "INSERT INTO labeled DEFAULT VALUES", TENANT),
     "local setting in a trigger": (REFUSED, "INSERT INTO flagged VALUES ('a')", TENANT),
     "transaction lock": (REFUSED, block("SELECT pg_advisory_xact_lock(1)", A), LOCKS),
     "temporary table": (REFUSED, block("CREATE TEMP TABLE t (n int) ON COMMIT DROP"), "TABLE t"),

@@ -136,6 +136,10 @@ class Shop:
         with self.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
             connection.execute(INSERT)
 
+    async def script(self):
+        with self.engine.connect() as connection:
+            connection.exec_driver_sql(f"{INSERT}; COMMIT")
+
     async def function_call(self):
         with self.engine.begin() as connection:
             connection.execute(sa.select(sa.func.bill()))
@@ -203,7 +207,7 @@ async def test_a_write_after_the_use_of_a_table_is_refused_at_the_first_run(addr
 
 
 @pytest.mark.parametrize("store", [needing("postgres")])
-@pytest.mark.parametrize("write", [*SQL_WRITERS, Shop.function_call])
+@pytest.mark.parametrize("write", [*SQL_WRITERS, Shop.script, Shop.function_call])
 async def test_a_write_is_refused_with_postgresql_too(request, store, write):
     async def handler():
         await shop.sell()

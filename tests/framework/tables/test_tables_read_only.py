@@ -530,3 +530,32 @@ async def test_a_stream_saves_the_state_of_a_key_that_it_has_loaded_through_its_
     async with app, httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://bank") as client:
         await client.post("/users/ann")
         assert (await users.get("ann")).tags == ["new", "new"]
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+@pytest.mark.parametrize("has_background_task", [False, True])
+async def test_the_record_of_the_own_key_undoes_nothing_after_its_request(is_stream, has_background_task):
+    api, kept = fastapi.FastAPI(), []
+    app = synod.Service("bank", api, key="/users/{name}", state=True)
+    users = app.table("/users/{name}", User)
+
+    @app.transaction
+    async def put(user):
+        await users.put(user)
+
+    @api.post("/users/{name}")
+    async def load(name: str, background: fastapi.BackgroundTasks):
+        kept.append(await users.get(name))
+        if has_background_task:
+            background.add_task(kept.append, None)
+        return fastapi.responses.StreamingResponse(iter("ab")) if is_stream else None
+
+    async with app, httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://bank") as client:
+        await put(User(name="ann"))
+        await client.post("/users/ann")
+        await put(User(name="ann", balance=100))
+        for change in (deposit, tag, move):
+            with refused():
+                change(kept[0])
+        with pytest.raises(synod.NotApplied, match="put would undo that"):
+            await put(kept[0])

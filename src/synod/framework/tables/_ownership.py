@@ -3,11 +3,12 @@
     the object is                      it becomes read-only
     ---------------------------------  ---------------------------------------------------------------------------
     a record of the attempt            when the last commit has taken its changes
+    the state of a stream's own key    when the stream has ended, because its end saves that state again
     loaded, and replaced by `put`      at the end of the attempt. Until then, the program may add it to a table again
     loaded, and the attempt is lost    at the end of the attempt
     added, and the attempt is lost     never: it is the program's own, and the next attempt may change and add it
 
-In the second and third row, the models inside the object stay writable. They may belong to the program.
+In the third and fourth row, the models inside the object stay writable. They may belong to the program.
 
 The origin of a loaded record is its table and key, so that a later `put` can tell that it may be outdated. An object that the program
 has built has no known origin, because a constant may be put again and again.
@@ -34,7 +35,14 @@ class _Replaced(NamedTuple):
 
 
 class Ownership:
-    """The objects that one attempt has loaded or added."""
+    """The objects that one attempt has loaded or added.
+
+    Attributes:
+        is_streaming: whether the record of the request's own key stays writable until `end_stream`.
+    """
+
+    is_streaming = False
+    _streamed: tuple[object, object] | None = None  # that record, and its origin
 
     def __init__(self) -> None:
         self._built: dict[int, object] = {}  # the objects that the program has passed to `add` or `put`, by their IDs
@@ -72,9 +80,19 @@ class Ownership:
         """Make the records read-only, until `thaw`."""
         freezer = Freezer(self._frozen)
         for record in records:
-            if record.value is not None and not record.is_shared:  # a stream may still change the state of its key
-                is_built = id(record.value) in self._built
-                freezer.freeze(record.value, UNKNOWN_ORIGIN if is_built else (record.schema, record.key))
+            if record.value is None:
+                continue
+            origin = UNKNOWN_ORIGIN if id(record.value) in self._built else (record.schema, record.key)
+            if self.is_streaming and record.is_shared:
+                self._streamed = record.value, origin
+            else:
+                freezer.freeze(record.value, origin)
+
+    def end_stream(self) -> None:
+        """Make the record of the request's own key read-only, unless it is already."""
+        if self._streamed is not None:
+            Freezer(self._frozen).freeze(*self._streamed)
+            self._streamed = None
 
     def thaw(self) -> None:
         """Make those records writable again, with the very collections that they had."""
@@ -90,7 +108,7 @@ class Ownership:
         elif not self._frozen:
             self.freeze_saved(records)
         for record, value in unsaved_objects:
-            if id(value) not in self._built and not record.is_shared:
+            if id(value) not in self._built:
                 Freezer(spares_nested_models=True).freeze(value, (record.schema, record.key))
         self._built, self._replaced = {}, []
 

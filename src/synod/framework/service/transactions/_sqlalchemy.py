@@ -54,10 +54,13 @@ def _execute(connection: Any, _cursor: Any, statement: str, *_rest: Any) -> None
         if command.startswith("BEGIN"):
             return
     effects = parse(statement, connection.dialect.name).effects
-    if Effect.COMMITS in effects:
+    if re.fullmatch(r"\s*(COMMIT|END)[\s\w]*;?\s*", statement, re.IGNORECASE):
         _commit(connection)
     elif Effect.WRITES not in effects:
         return
+    elif Effect.COMMITS in effects:  # a script
+        _written.add(connection)
+        _commit(connection)
     elif connection in _in_savepoint or _commits_at_once(connection, statement):
         before_effect("a write of SQLAlchemy that commits by itself")
     else:

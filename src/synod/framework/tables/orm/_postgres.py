@@ -22,6 +22,8 @@ _DEFINITIONS: Final = """
     UNION ALL SELECT name, 'use', false, pg_get_viewdef(oid) FROM relation WHERE relkind = 'v'
     UNION ALL SELECT name, 'use', false, concat(pg_get_expr(polqual, polrelid), ';', pg_get_expr(polwithcheck, polrelid))
         FROM relation JOIN pg_policy ON polrelid = relation.oid
+    UNION ALL SELECT name, 'insert', false, pg_get_expr(adbin, adrelid)
+        FROM relation JOIN pg_attrdef ON adrelid = relation.oid
     UNION ALL SELECT name, 'write', false, tgfoid::regproc || '()'
         FROM relation JOIN pg_trigger ON tgrelid = relation.oid WHERE NOT tgisinternal
     UNION ALL SELECT name, 'write', false, conrelid::regclass::text
@@ -56,7 +58,7 @@ _SETTINGS: Final = """
 
 
 class Definitions:
-    """The functions, triggers, views and policies of one database, as far as an attempt has needed them."""
+    """The functions, triggers, views, policies and defaults of one database, as far as an attempt has needed them."""
 
     def __init__(self) -> None:
         self._known: dict[str, list[tuple[str, Statement]]] = {}
@@ -68,8 +70,11 @@ class Definitions:
             before = effects, len(names)
             names |= {name.removesuffix("(") for name in names}  # as in `INSERT INTO orders (id)`
             self._load(names.difference(self._known), connection)
+            occasions = {"use"}
+            if Effect.WRITES in effects:
+                occasions |= {"write", "insert"} if names & {"insert", "default", "copy"} else {"write"}
             for occasion, definition in [known for name in names for known in self._known[name]]:
-                if occasion == "use" or Effect.WRITES in effects:
+                if occasion in occasions:
                     effects |= definition.effects
                     names |= definition.names
             if (effects, len(names)) == before:
