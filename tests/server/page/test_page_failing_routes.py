@@ -134,7 +134,7 @@ async def test_the_responses_of_synod_and_http_exceptions_have_causes(tmp_path):
                 assert [response.status_code for response in responses] == [507, 500, 503]
             found = await explained(running, 3)
     causes = {route["route"]: route["causes"] for route in found["routes"]}
-    assert causes == {"/add/{sku}": ["QuotaExceeded"], "/change": ["UserError"], "/closed": ["HTTPException"]}
+    assert causes == {"/add/{sku}": ["QuotaExceeded"], "/change": ["UnsavedChange"], "/closed": ["HTTPException"]}
 
 
 async def test_the_finding_clears_after_the_failures(tmp_path, monkeypatch):

@@ -25,7 +25,7 @@ from synod.framework.service.kinds import Write
 HEADERS_HASH: Final = b"call-headers"
 """The header with which the call of a keyed function carries the hash of its request."""
 
-_LONG_KEY_CHARACTERS_MIN: Final = 20
+LONG_KEY_CHARACTERS_MIN: Final = 20
 """The usual random IDs have more: 21 for a Nano ID, 26 for a ULID, and 32 or 36 for a UUID."""
 
 _MAY_DIFFER: Final = frozenset(
@@ -83,7 +83,7 @@ class SameHeaders:
         self._tail = b""
         self._secrets: list[set[bytes]] = []
         """The spellings of each part of the key that only its sender may know. Of `pay-UUID`, that is the UUID."""
-        if len(idempotency_key) >= _LONG_KEY_CHARACTERS_MIN:
+        if len(idempotency_key) >= LONG_KEY_CHARACTERS_MIN:
             for part in _ID.findall(idempotency_key) or [idempotency_key]:
                 sent = part.encode("latin-1", "replace")
                 self._secrets.append({_plain(sent), _plain(quote(sent, safe="").encode())})
@@ -98,26 +98,27 @@ class SameHeaders:
 
     def hash(self) -> str:
         """Return a hash of the headers, or "" if the key itself tells its sender from other callers."""
-        if self._secrets or self._key.startswith(GENERATED_KEY_PREFIX):
-            return ""
-        lines = [b"%s: %s\n" % header for header in sorted(_lasting(self._headers), key=itemgetter(0))]
-        return hashlib.blake2b(b"".join([self._key.encode(), b"\n", *lines]), digest_size=12).hexdigest()
+        return "" if self._secrets else hash_of_headers(self._key, self._headers)
+
+
+def hash_of_headers(idempotency_key: str, headers: Iterable[tuple[bytes, bytes]]) -> str:
+    """Return a hash of what is equal in all attempts of one caller, or "" for a key that only synod knows."""
+    if idempotency_key.startswith(GENERATED_KEY_PREFIX):
+        return ""
+    digest = hashlib.blake2b(idempotency_key.encode() + b"\n", digest_size=12)
+    for name, value in sorted(headers, key=itemgetter(0)):
+        if name in (b"host", b"x-forwarded-host", b"forwarded"):
+            for host in _FORWARDED_HOST.findall(value) if name == b"forwarded" else value.split(b","):
+                if host_name := _INSTANCE.sub(b"", host.strip().lower()):
+                    digest.update(b"%s: %s\n" % (name, host_name))
+        elif not (name in _MAY_DIFFER or name.startswith(_MAY_DIFFER_PREFIXES) or name == b"idempotency-key"):
+            digest.update(b"%s: %s\n" % (name, value))
+    return digest.hexdigest()
 
 
 def carried_hash(call: Write) -> str:
     """Return the hash of the request that has caused a call, or "" if the call has none."""
     return dict(call.headers).get(HEADERS_HASH, b"").decode("latin-1")
-
-
-def _lasting(headers: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[bytes, bytes]]:
-    """Yield what is equal in all attempts of one caller."""
-    for name, value in headers:
-        if name in (b"host", b"x-forwarded-host", b"forwarded"):
-            for host in _FORWARDED_HOST.findall(value) if name == b"forwarded" else value.split(b","):
-                if host_name := _INSTANCE.sub(b"", host.strip().lower()):
-                    yield name, host_name
-        elif not (name in _MAY_DIFFER or name.startswith(_MAY_DIFFER_PREFIXES) or name == b"idempotency-key"):
-            yield name, value
 
 
 def _plain(text: bytes) -> bytes:
