@@ -240,7 +240,10 @@ async def find(query: str, after: str | None = None):
 
 @api.get("/calls")
 async def run_calls(days: int):
-    return await app.run_calls(within_s=days * 86_400)
+    try:
+        return await app.run_calls(within_s=days * 86_400)
+    except synod.service.CallFailed:  # once, for the calls that the other version has set aside
+        return await app.run_calls(within_s=days * 86_400)
 
 
 @api.get("/version")

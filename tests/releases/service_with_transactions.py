@@ -167,4 +167,7 @@ async def owner(name: str):
 
 @api.get("/calls")
 async def run_calls(days: int):
-    return await app.run_calls(within_s=days * 86_400)
+    try:
+        return await app.run_calls(within_s=days * 86_400)
+    except synod.service.CallFailed:  # once, for the calls that the other version has set aside
+        return await app.run_calls(within_s=days * 86_400)

@@ -86,7 +86,9 @@ def published(synod_cell):
     """Return what an instance has published about its tables. A changed digest would count as a changed model."""
     cell = synod_cell.connect_blocking()
     found = {name: json.loads(cell.get(f"/state/bank/{name}")[0]) for name in ("schemas", "lifetimes", "shapes")}
-    return found | {"schemas": found["schemas"]["models"]}
+    added = ("indexed", "was_unique")  # 0.12.0 does not publish these
+    models = [{name: item for name, item in model.items() if name not in added} for model in found["schemas"]["models"]]
+    return found | {"schemas": models}
 
 
 @pytest.mark.parametrize(("store", "first", "second"), DEPLOYS)
