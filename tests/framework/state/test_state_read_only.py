@@ -19,6 +19,7 @@ from pydantic import BaseModel, ConfigDict, RootModel, model_validator
 
 import synod
 from synod.framework.conversion import dump
+from synod.framework.conversion._size import exceeding_size
 from synod.framework.state.models import Freezer, freeze, origin_of, thaw
 
 COLLECTIONS = {
@@ -100,7 +101,7 @@ def test_no_method_changes_a_collection(make):
             except synod.UserError:
                 refusals += 1
             except TypeError, ValueError, LookupError, NotImplementedError, AttributeError:
-                pass
+                pass  # these arguments do not fit this method
             assert (frozen, [*frozen]) == (make(), [*make()]), (name, arguments)
     assert refusals > 5
 
@@ -167,6 +168,10 @@ def test_an_equal_value_that_looks_different_is_a_change(old, new):
         order.parts = new
     with refused():
         listed[0] = new
+
+
+def test_the_size_of_a_value_includes_lists_beside_a_read_only_one():
+    assert exceeding_size([freeze([0]), [0] * 1000, None], 1000) is not None
 
 
 def test_an_equal_set_is_no_change():

@@ -60,7 +60,8 @@ def _measure(level: list[Any]) -> Iterator[tuple[int, Iterable[object]]]:
     """Yield the bytes that the values of each type take without their parts, and those parts."""
     kinds: set[Any] = set(map(type, level))
     for kind in kinds:
-        values: list[Any] = level if len(kinds) == 1 else [value for value in level if type(value) is kind]
+        # The class of a read-only collection equals its base, so `kinds` has only one of the two.
+        values: list[Any] = level if len(kinds) == 1 else [value for value in level if type(value) == kind]  # noqa: E721
         if issubclass(kind, (str, *BYTES_TYPES)):
             yield sum(map(len, values)), ()
         elif kind is bool or values[0] is None:
